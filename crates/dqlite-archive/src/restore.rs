@@ -53,8 +53,8 @@ pub struct Restored {
 }
 
 impl Archive {
-    /// Writes a database to `file` as it was at the target. `on_progress` gets the bytes that are
-    /// written, and those of the database.
+    /// Writes a database as it was at the target. `create` gets its size, and returns the file,
+    /// again for each attempt. `on_progress` gets the bytes that are written, and that size.
     ///
     /// Every page is checked against its hash, and their sum against the leader's checksum.
     pub fn restore(
@@ -62,11 +62,12 @@ impl Archive {
         database: &str,
         target: Target,
         if_behind: IfBehind,
-        file: &File,
+        create: &mut dyn FnMut(u64) -> Result<File>,
         on_progress: &mut dyn FnMut(u64, u64),
     ) -> Result<Restored> {
         let mut write_from = |index: &Index, time: Time| {
-            write(self, index, find(index, database, time)?, file, on_progress)
+            let found = find(index, database, time)?;
+            write(self, index, found, &create(found.bytes())?, on_progress)
         };
 
         self.with_index(self.until(target)?, |index, point| {

@@ -125,6 +125,12 @@ pub enum StartRefusal {
          only copy, see `dqlite recover`"
     )]
     NoIdentity,
+    /// A restore into the directory was killed or interrupted.
+    #[error(
+        "`dqlite restore --into` has not finished in this directory: run that command again, or \
+         move the directory aside to start empty"
+    )]
+    UnfinishedRestore,
     /// There is `info.yaml` but no raft data.
     #[error(
         "info.yaml of node {id} without raft data: restore the raft files, or move the directory \
@@ -196,6 +202,7 @@ impl HostError {
                 StartRefusal::OtherId { .. } => "other_id",
                 StartRefusal::OtherAddress { .. } => "other_address",
                 StartRefusal::NoIdentity => "no_identity",
+                StartRefusal::UnfinishedRestore => "unfinished_restore",
                 StartRefusal::NoData { .. } => "no_data",
                 StartRefusal::BootstrapJoins => "bootstrap_joins",
                 StartRefusal::Left { .. } => "left",

@@ -74,6 +74,7 @@ mod whole;
 pub use rusqlite;
 
 pub use crate::checkpoint::block_requests::{BlockRequest, MAX_REQUESTED_BLOCKS};
+pub use crate::checkpoint::builder::SnapshotBuilder;
 pub use crate::checkpoint::catch_up::{BlockSource, FetchBlocks};
 pub use crate::checkpoint::inspect_snapshot;
 pub use crate::checkpoint::repair::{CheckPosition, Damage, MAX_MISSES, Repair};
@@ -98,7 +99,7 @@ pub use crate::format::entry::{
     Entry, EntryForm, EntrySummary, check_entry, expanded_bytes, is_portable, receipts_of,
     summarize_entry,
 };
-pub use crate::format::snapshot::Snapshot;
+pub use crate::format::snapshot::{Snapshot, page_file_bytes};
 pub use crate::format::trailer::{MAX_RECEIPT_REPLY_BYTES, Receipt};
 pub use crate::host::{DiskClaim, Host, Interrupt, TimedWait};
 pub use crate::page::pool::{

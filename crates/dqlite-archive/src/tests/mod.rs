@@ -290,7 +290,8 @@ fn restore_to(archive: &Archive, name: &str, target: Target) -> Result<Vec<u8>> 
         Target::Newest => IfBehind::LastState,
         _ => IfBehind::Fail,
     };
-    archive.restore(name, target, if_behind, &file, &mut |_, _| {})?;
+    let create = &mut |_| Ok(file.try_clone().unwrap());
+    archive.restore(name, target, if_behind, create, &mut |_, _| {})?;
     file.read_to_end(&mut bytes).unwrap();
     Ok(bytes)
 }

@@ -277,6 +277,12 @@ impl BackupSet {
         Ok(path)
     }
 
+    /// The file of a database, which may be damaged.
+    #[cfg(target_os = "linux")]
+    pub(crate) fn file(&self, name: &str) -> Option<PathBuf> {
+        Some(self.directory.join(&self.entry(name)?.file))
+    }
+
     fn entry(&self, database: &str) -> Option<&Entry> {
         Some(&self.manifest.databases[*self.positions.get(database)?])
     }

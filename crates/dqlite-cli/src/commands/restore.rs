@@ -14,7 +14,8 @@ use crate::cli::progress::Progress;
 use crate::cli::report::Report;
 use crate::cli::target::node_address;
 use crate::file::input::Input;
-use crate::file::partial::{CleanOnce, PartialDirectory};
+use crate::file::partial::CleanOnce;
+use crate::file::space;
 use crate::import::copy::{CopyOptions, Existing};
 use crate::restore;
 use crate::restore::all::{self, Outcome};
@@ -92,7 +93,7 @@ impl Restore {
             let mut revoked = Revoked::default();
             revoked.add_those_of(&input.path)?;
             let revocations = revocations_of_backup(revoked, progress);
-            self.restore_file(config, &input, &revocations, progress)
+            self.restore_file(config, self.new_node()?, &input, &revocations, progress)
         })
     }
 
@@ -104,8 +105,8 @@ impl Restore {
                 None => "Nothing was changed",
             })
         })?;
-        let Outcome { report, failure } = match self.new_node(&revocations) {
-            Some(node) => node.restore_all(&collection, progress)?,
+        let Outcome { report, failure } = match self.new_node()? {
+            Some(node) => node.restore_all(&collection, &revocations.names, progress)?,
             None => all::into_cluster(config, &collection, self.options(), &revocations, progress)?,
         };
         let Some(failure) = failure else {
@@ -149,9 +150,14 @@ impl Restore {
             };
             return point.write(output, self.force, &revoked, progress);
         }
-        let (input, time) = point.rebuild(PartialDirectory::temporary()?, progress)?;
+
+        let node = self.new_node()?;
+        let (input, time) = match &node {
+            Some(node) => point.rebuild(&node.place(), progress)?,
+            None => point.rebuild(&space::temporary, progress)?,
+        };
         let revocations = revocations_of(archive.revoked()?, progress);
-        let mut report = self.restore_file(config, &input, &revocations, progress)?;
+        let mut report = self.restore_file(config, node, &input, &revocations, progress)?;
         report.json["file"] = archive.to_string().into();
         report.json["time"] = time.to_string().into();
         Ok(report)
@@ -160,22 +166,23 @@ impl Restore {
     fn restore_file(
         &self,
         config: &Config,
+        node: Option<NewNode<'_>>,
         input: &Input,
         revocations: &Revocations,
         progress: &mut Progress,
     ) -> Result<Report> {
-        match self.new_node(revocations) {
-            Some(node) => node.restore(&config.database, input, progress),
+        match node {
+            Some(node) => node.restore(&config.database, input, &revocations.names, progress),
             None => restore::database(config, input, self.options(), revocations, progress),
         }
     }
 
-    fn new_node<'a>(&'a self, revocations: &'a Revocations) -> Option<NewNode<'a>> {
-        Some(NewNode {
-            directory: self.into.as_deref()?,
-            address: self.address.as_deref()?,
-            revoked: &revocations.names,
-        })
+    /// Opens the directory of `--into`, if there is one.
+    fn new_node(&self) -> Result<Option<NewNode<'_>>> {
+        match (&self.into, &self.address) {
+            (Some(directory), Some(address)) => NewNode::open(directory, address).map(Some),
+            _ => Ok(None),
+        }
     }
 
     const fn options(&self) -> CopyOptions {

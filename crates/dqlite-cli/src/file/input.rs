@@ -26,7 +26,7 @@ pub(crate) struct Input {
     pub(crate) start: Vec<u8>,
     /// When the command began to read the file.
     pub(crate) opened: Instant,
-    _saved: Option<PartialDirectory>,
+    saved: Option<PartialDirectory>,
 }
 
 /// The kinds of files.
@@ -78,8 +78,13 @@ impl Input {
             bytes,
             start,
             opened: Instant::now(),
-            _saved: saved,
+            saved,
         })
+    }
+
+    /// Returns true if this process has written the file, and removes it.
+    pub(crate) const fn is_temporary(&self) -> bool {
+        self.saved.is_some()
     }
 
     pub(crate) fn content(&self) -> Content {

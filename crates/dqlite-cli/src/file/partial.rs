@@ -61,7 +61,8 @@ impl PartialDirectory {
         })
     }
 
-    fn within(parent: &Path) -> io::Result<Self> {
+    /// Creates a directory in `parent`.
+    pub(crate) fn within(parent: &Path) -> io::Result<Self> {
         let named = |error: io::Error| {
             io::Error::new(error.kind(), format!("{}: {error}", parent.display()))
         };
@@ -83,6 +84,11 @@ impl PartialDirectory {
 
     pub(crate) fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// The directory in which this one lies.
+    pub(crate) fn parent(&self) -> &Path {
+        parent(&self.path)
     }
 }
 

@@ -11,9 +11,10 @@ use rusqlite::ffi;
 
 use super::database::Database;
 use super::digest;
+use super::header::Size;
 use super::input::{Content, Input};
 use super::integrity::{check_as_far_as_possible, check_integrity};
-use super::partial::PartialDirectory;
+use super::space::{self, Place};
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Context as _, Failure, Result};
 use crate::cli::progress::{Progress, ProgressMode, Unit};
@@ -24,6 +25,12 @@ pub(crate) struct Source {
     /// The SHA-256 of the file.
     pub(crate) id: String,
     pub(crate) state: State,
+    /// The file of the database, open for writing, if this process has made it.
+    #[cfg_attr(
+        not(target_os = "linux"),
+        expect(dead_code, reason = "only Linux creates a node")
+    )]
+    pub(crate) temporary: Option<File>,
     /// Closing any descriptor of a file releases SQLite's locks on it, so this one is closed last.
     _file: Option<File>,
 }
@@ -40,8 +47,17 @@ pub(crate) enum State {
 impl Source {
     /// Opens and checks a database file, or a compressed one.
     pub(crate) fn open(input: &Input, progress: &mut Progress) -> Result<Self> {
+        Self::open_in(input, &space::temporary, progress)
+    }
+
+    /// The same, with the place in which a compressed file is unpacked.
+    pub(crate) fn open_in(
+        input: &Input,
+        place: Place<'_>,
+        progress: &mut Progress,
+    ) -> Result<Self> {
         let opened = match input.content() {
-            Content::Sqlite | Content::Lz4 => Self::checked(input, progress),
+            Content::Sqlite | Content::Lz4 => Self::checked(input, place, progress),
             Content::Other if input.bytes == 0 => Err(Failure::damaged("the file is empty")),
             Content::Other => Err(Failure::damaged(
                 "this is not an SQLite database, or it is encrypted",
@@ -56,6 +72,7 @@ impl Source {
             database,
             id,
             state: State::FromText,
+            temporary: None,
             _file: None,
         }
     }
@@ -72,10 +89,18 @@ impl Source {
     }
 
     /// Takes a snapshot and checks it, while another thread computes the hash of the file.
-    fn checked(input: &Input, progress: &mut Progress) -> Result<Self> {
+    fn checked(input: &Input, place: Place<'_>, progress: &mut Progress) -> Result<Self> {
         let mut file = File::open(&input.path)?;
+        let mut temporary = None;
         let snapshot = match input.content() {
-            Content::Lz4 => decompressed(&input.path, progress),
+            Content::Lz4 => decompressed(input, place, progress).map(|(database, copy)| {
+                temporary = Some(copy);
+                database
+            }),
+            _ if input.is_temporary() => {
+                temporary = Some(File::options().write(true).open(&input.path)?);
+                snapshot(&input.path)
+            }
             _ => snapshot(&input.path),
         };
         let (checked, sha256) = thread::scope(|scope| {
@@ -99,27 +124,34 @@ impl Source {
             database,
             id,
             state,
+            temporary,
             _file: Some(file),
         })
     }
 }
 
-/// Opens a temporary copy of a compressed database.
-pub(crate) fn decompressed(path: &Path, progress: &mut Progress) -> Result<Database> {
-    let directory = PartialDirectory::temporary()?;
+/// Opens a temporary copy of a compressed database. Also returns its file, open for writing.
+pub(crate) fn decompressed(
+    input: &Input,
+    place: Place<'_>,
+    progress: &mut Progress,
+) -> Result<(Database, File)> {
+    let directory = place(Size::of(input).bytes)?;
     let copy = directory.path().join("database");
     progress.begin("decompressing", Unit::Bytes, 0);
-    let mut from = FrameDecoder::new(BufReader::new(File::open(path)?));
-    let mut to = BufWriter::new(platform::create_private_file(&copy)?);
+    let mut from = FrameDecoder::new(BufReader::new(File::open(&input.path)?));
+    let file = platform::create_private_file(&copy)?;
+    let mut to = BufWriter::new(&file);
     digest::copy(&mut from, &mut to, progress).map_err(|error| match error.raw_os_error() {
-        Some(_) => Failure::from(error).context("cannot decompress it into TMPDIR"),
+        Some(_) => Failure::unwritten(&copy, &error),
         None => Failure::damaged(format!("corrupt or incomplete: {error}")),
     })?;
     to.flush()?;
+    drop(to);
     super::write_back::confirm(&copy)?;
 
     // The open file stays readable without its name.
-    snapshot(&copy)
+    Ok((snapshot(&copy)?, file))
 }
 
 /// Opens a file, and begins the transaction in which it is read.

@@ -31,10 +31,11 @@ use crate::file::database::Database;
 use crate::file::digest;
 use crate::file::input::{Content, Input};
 use crate::file::integrity::lacks_definition;
-use crate::file::partial::{self, PartialDirectory};
+use crate::file::partial;
 use crate::file::reader::Reader as _;
 use crate::file::schema::{self, Schema};
 use crate::file::source::{Source, State};
+use crate::file::space;
 use crate::format::quoted_text;
 
 /// A smaller table of a text file goes in as rows, which take one transaction.
@@ -265,7 +266,7 @@ impl CheckedFile<'_> {
         let database = &self.source.database;
         match &self.source.state {
             State::FromText if self.is_uploadable_table()? => {
-                Image::of(database, PartialDirectory::temporary, progress).map(Some)
+                Image::of(database, &space::temporary, progress).map(Some)
             }
             // sqlite3 dumps a virtual table as its shadow tables, which load without the module.
             // Only pages can carry them, because a copy of rows reads through the module.
@@ -276,11 +277,9 @@ impl CheckedFile<'_> {
                 progress.note("copying rows: this SQLite was built without sqlite_dbpage");
                 Ok(None)
             }
-            State::Sound | State::FromText => {
-                Image::of(database, PartialDirectory::temporary, progress)
-                    .map(Some)
-                    .map_err(|error| unchanged(error, self.input))
-            }
+            State::Sound | State::FromText => Image::of(database, &space::temporary, progress)
+                .map(Some)
+                .map_err(|error| unchanged(error, self.input)),
             State::BadIndex(finding) => {
                 let finding = &finding.message;
                 progress.note(&format!("copying rows to rebuild the indexes: {finding}"));

@@ -17,6 +17,7 @@ use crate::file::database::Database;
 use crate::file::input::Input;
 use crate::file::partial::PartialDirectory;
 use crate::file::source::Source;
+use crate::file::space;
 use crate::import::copy::{CopyOptions, Existing, Present};
 use crate::import::is_unfinished;
 use crate::import::pages::is_copy_of;
@@ -105,8 +106,7 @@ pub(crate) fn into_cluster(
 }
 
 fn files_of<'a>(collection: &'a Collection, names: &'a [&'a str]) -> Files<'a> {
-    let place = &PartialDirectory::temporary;
-    Files::new(collection, names, IfBehind::Fail, place)
+    Files::new(collection, names, IfBehind::Fail, &space::temporary)
 }
 
 /// Looks at the target of each database. Other content may mean that this is the wrong cluster, so

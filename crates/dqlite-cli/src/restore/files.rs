@@ -4,7 +4,7 @@
 //! and wait on the disk for their turn.
 
 use std::collections::BTreeMap;
-use std::{fs, io};
+use std::fs;
 
 use dqlite_archive::{IfBehind, RestoredFile, WholePoint};
 
@@ -13,15 +13,11 @@ use crate::cli::failure::Result;
 use crate::cli::progress::{Progress, Unit};
 use crate::file::input::Input;
 use crate::file::partial::PartialDirectory;
+use crate::file::space::{MAX_BYTES_IN_MEMORY, Place};
 use crate::system;
 
 /// The size of a batch if the free space is not known.
 const DEFAULT_BATCH_BYTES: u64 = 1 << 30;
-/// The size of a batch if its files take memory, as in the `/tmp` of many systems.
-const MAX_BATCH_BYTES_IN_MEMORY: u64 = 256 << 20;
-
-/// Creates the directory for a batch.
-type Place<'a> = &'a dyn Fn() -> io::Result<PartialDirectory>;
 
 pub(super) struct Files<'a> {
     collection: &'a Collection,
@@ -95,12 +91,13 @@ impl<'a> Files<'a> {
         // What is left of the last batch must not count as used space.
         self.rebuilt.clear();
         self.directory = None;
-        let directory = self.directory.insert((self.place)()?).path();
+        let place = (self.place)(point.bytes_of(names[0]))?;
+        let directory = self.directory.insert(place).path();
 
         // The other half is for what is made of the files, and for other programs.
         let mut limit = system::free_bytes(directory).map_or(DEFAULT_BATCH_BYTES, |free| free / 2);
         if system::is_in_memory(directory) {
-            limit = limit.min(MAX_BATCH_BYTES_IN_MEMORY);
+            limit = limit.min(MAX_BYTES_IN_MEMORY);
         }
         let sizes = names.iter().map(|name| point.bytes_of(name));
         let names = &names[..batch_length(sizes, limit)];

@@ -10,28 +10,44 @@ use crate::cli::failure::{Failure, Result};
 use crate::cli::progress::Progress;
 use crate::cli::report::Report;
 use crate::file::input::Input;
+use crate::file::partial::PartialDirectory;
 
 /// The node that would have the data.
-#[expect(dead_code, reason = "only Linux creates the node")]
 pub(crate) struct NewNode<'a> {
-    pub(crate) directory: &'a Path,
-    pub(crate) address: &'a str,
-    /// The names of the credentials that the node refuses.
-    pub(crate) revoked: &'a [String],
+    path: &'a Path,
 }
 
-impl NewNode<'_> {
-    pub(crate) fn restore(&self, _: &str, _: &Input, _: &mut Progress) -> Result<Report> {
+impl<'a> NewNode<'a> {
+    pub(crate) fn open(path: &'a Path, _: &str) -> Result<Self> {
+        Err(Self { path }.refusal())
+    }
+
+    pub(crate) fn place(&self) -> impl Fn(u64) -> Result<PartialDirectory> {
+        |_| Err(self.refusal())
+    }
+
+    pub(crate) fn restore(
+        self,
+        _: &str,
+        _: &Input,
+        _: &[String],
+        _: &mut Progress,
+    ) -> Result<Report> {
         Err(self.refusal())
     }
 
-    pub(crate) fn restore_all(&self, _: &Collection, _: &mut Progress) -> Result<Outcome> {
+    pub(crate) fn restore_all(
+        self,
+        _: &Collection,
+        _: &[String],
+        _: &mut Progress,
+    ) -> Result<Outcome> {
         Err(self.refusal())
     }
 
     /// Says what to use instead.
     fn refusal(&self) -> Failure {
-        let directory = self.directory.display();
+        let directory = self.path.display();
         Failure::usage(format!("--into {directory}: {NODES_NEED_LINUX}"))
     }
 }

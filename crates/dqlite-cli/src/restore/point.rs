@@ -1,8 +1,9 @@
 //! Rebuilds a database from an archive, as an SQLite file.
 
+use std::fs::File;
 use std::path::Path;
 
-use dqlite_archive::{Archive, IfBehind, Target, Time};
+use dqlite_archive::{Archive, Error, IfBehind, Target, Time};
 use dqlite_client::local_copy::unused_space;
 use dqlite_client::platform;
 use serde_json::json;
@@ -16,6 +17,7 @@ use crate::file::input::Input;
 use crate::file::integrity::check_copy;
 use crate::file::output;
 use crate::file::partial::{self, PartialDirectory};
+use crate::file::space::{self, Place};
 
 /// One database at one point of an archive.
 pub(crate) struct Point<'a> {
@@ -25,11 +27,11 @@ pub(crate) struct Point<'a> {
 }
 
 impl Point<'_> {
-    /// Returns the database as a file in `directory`. Only a user who has named no point gets an
-    /// older state of a database that is behind.
+    /// Returns the database as a file in `place`. Only a user who has named no point gets an older
+    /// state of a database that is behind.
     pub(crate) fn rebuild(
         &self,
-        directory: PartialDirectory,
+        place: Place<'_>,
         progress: &mut Progress,
     ) -> Result<(Input, Time)> {
         let if_behind = match self.target {
@@ -37,13 +39,25 @@ impl Point<'_> {
             Target::Time(_) | Target::Point(_) => IfBehind::Fail,
         };
 
-        let path = directory.path().join("restored.db");
+        // The file stays open until its sync, or Linux could forget a failed write-back.
+        let mut created = None;
+        let mut create = |bytes| -> Result<File> {
+            // The file of an earlier attempt must not count as used space.
+            created = None;
+            let directory = place(bytes)?;
+            let path = directory.path().join("restored.db");
+            let file = platform::create_private_file(&path)?;
+            created = Some((file.try_clone()?, path, directory));
+            Ok(file)
+        };
+        let create = &mut |bytes| create(bytes).map_err(|failure| Error::Output(failure.message));
+
         progress.begin("reading the archive", Unit::Bytes, 0);
         let on_progress = &mut |done, total| progress.set(done, total);
-        let file = platform::create_private_file(&path)?;
         let restored =
             self.archive
-                .restore(self.database, self.target, if_behind, &file, on_progress)?;
+                .restore(self.database, self.target, if_behind, create, on_progress)?;
+        let (_file, path, directory) = created.expect("a restore creates its file");
         let name = format!("{} at {}", self.database, restored.time);
         let input = Input::of(name.as_ref(), path, Some(directory))?;
 
@@ -63,8 +77,12 @@ impl Point<'_> {
     ) -> Result<Report> {
         let unwritten = |error| Failure::unwritten(path, &error);
         output::check_database(path, overwrites)?;
-        let directory = PartialDirectory::beside(path).map_err(unwritten)?;
-        let (rebuilt, time) = self.rebuild(directory, progress)?;
+        let place = |bytes| {
+            let directory = PartialDirectory::beside(path).map_err(unwritten)?;
+            space::require(directory.parent(), bytes, "the restored file")?;
+            Ok(directory)
+        };
+        let (rebuilt, time) = self.rebuild(&place, progress)?;
         unused_space::clear(&rebuilt.path).map_err(unwritten)?;
         check_copy(&rebuilt.path, Some(path), progress)?;
         // Another process may have created or opened the file meanwhile.

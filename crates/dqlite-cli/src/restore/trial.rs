@@ -8,7 +8,8 @@ use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Failure, Result};
 use crate::cli::progress::{Progress, ProgressMode};
 use crate::file::integrity::check_copy;
-use crate::file::partial::{CleanOnce, PartialDirectory};
+use crate::file::partial::CleanOnce;
+use crate::file::space;
 
 /// Returns a failure for each database that is damaged at the target.
 pub(crate) fn damage(archive: &Archive, target: Target, names: &[&str]) -> Result<Vec<Failure>> {
@@ -25,8 +26,7 @@ pub(crate) fn damage(archive: &Archive, target: Target, names: &[&str]) -> Resul
 
     let _clean_once = CleanOnce::begin();
     let progress = &mut Progress::new(ProgressMode::None);
-    let place = &PartialDirectory::temporary;
-    let mut files = Files::new(&collection, names, IfBehind::Fail, place);
+    let mut files = Files::new(&collection, names, IfBehind::Fail, &space::temporary);
     let mut damage = Vec::new();
     for name in names {
         let opened = files.open(name, progress);

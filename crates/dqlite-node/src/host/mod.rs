@@ -39,7 +39,7 @@ use self::stop::StopPlan;
 use crate::admin::AdminListener;
 use crate::command::{Bye, Command};
 use crate::config::{ExtraConfig, Id, NodeConfig};
-use crate::error::HostError;
+use crate::error::{HostError, StartRefusal};
 use crate::membership::discovery::{self, NodeIdentity};
 use crate::node_context::NodeContext;
 use crate::server::{Backend, Server};
@@ -47,7 +47,7 @@ use crate::session::SessionSettings;
 use crate::status::in_flight::InFlight;
 use crate::status::node_state::NodeState;
 use crate::storage::data_dir::{self, ConfiguredIdentity, DataDir, StartPlan};
-use crate::storage::{former_data, interrupted_copy, revocation_file};
+use crate::storage::{former_data, interrupted_copy, revocation_file, unfinished_restore};
 use crate::tls::{CertificateReloader, Security};
 
 /// Resources of the process that the node uses.
@@ -268,6 +268,7 @@ async fn open(
     });
     let opened = opened.await;
     let dir = opened.map_err(|panic| HostError::Bug(panic.to_string()))??;
+    refuse_unfinished_restore(&dir)?;
     recovery::set_diverged_data_aside(&dir, &config.address, state)?;
     if extra.elastic {
         return_if_left(&dir, &config.address, state)?;
@@ -287,6 +288,17 @@ async fn open(
             .map_err(|reason| HostError::data_dir(dir.path(), &reason))?;
     }
     Ok((dir, plan))
+}
+
+/// A node would take such a directory for an empty one, and found a cluster without the data.
+fn refuse_unfinished_restore(dir: &DataDir) -> Result<(), HostError> {
+    if unfinished_restore::exists(dir.path()) {
+        let (path, refusal) = (dir.path().to_owned(), StartRefusal::UnfinishedRestore);
+        return Err(HostError::Refused { path, refusal });
+    }
+
+    // A restore may have been killed between the identity and the removal of its mark.
+    unfinished_restore::clear(dir).map_err(|reason| HostError::data_dir(dir.path(), &reason))
 }
 
 /// Gives a former member a new identity, with which it can only join, and never bootstrap.

@@ -21,7 +21,7 @@ use dqlite_raft::Compaction;
 use crate::config::{ExtraConfig, NodeConfig, TrailingStrategy};
 
 const MIB: u64 = 1 << 20;
-const DEFAULT_THRESHOLD_BYTES: u64 = 128 * MIB;
+pub(crate) const DEFAULT_THRESHOLD_BYTES: u64 = 128 * MIB;
 /// The cache of a node without a memory limit.
 const UNLIMITED_CACHE_BYTES: u64 = 1 << 30;
 /// The data in memory, and later the cache, take this part of the memory limit.

@@ -386,7 +386,7 @@ impl DataDir {
         renamed.and_then(|()| self.sync())
     }
 
-    fn remove(&self, name: &str) -> io::Result<()> {
+    pub(super) fn remove(&self, name: &str) -> io::Result<()> {
         match fs::remove_file(self.path.join(name)) {
             Err(reason) if reason.kind() != io::ErrorKind::NotFound => Err(reason),
             _ => self.sync(),

@@ -12,8 +12,9 @@ pub(crate) mod interrupted_copy;
 pub(crate) mod last_copy;
 pub(crate) mod lock;
 pub mod raft_log;
-mod replay;
+pub(crate) mod replay;
 pub(crate) mod revocation_file;
+pub(crate) mod unfinished_restore;
 pub(crate) mod whole_pages;
 
 pub use dqlite_client::info_yaml;

@@ -16,7 +16,7 @@ use dqlite_store::{PageFile, Snapshot};
 use crate::error::with_advice_for_read_error;
 
 /// The tools read pages in order, so their cache needs only a few tables.
-pub(super) const CACHE_BYTES: u64 = 4 << 20;
+pub(crate) const CACHE_BYTES: u64 = 4 << 20;
 
 /// The members from an entry on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -51,7 +51,7 @@ impl Host for Bystander {
 }
 
 /// An empty store that leaves the data in the format that it has.
-pub(super) fn new_store(page_file: Arc<PageFile>) -> Store {
+pub(crate) fn new_store(page_file: Arc<PageFile>) -> Store {
     let settings = Settings {
         group_commit: false,
         page_file_threshold_bytes: u64::MAX,

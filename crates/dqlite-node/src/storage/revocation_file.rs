@@ -9,7 +9,7 @@ use std::{fs, io};
 use super::data_dir::DataDir;
 use crate::revocation_list::RevocationList;
 
-const FILE: &str = "revoked";
+pub(super) const FILE: &str = "revoked";
 
 /// A missing file has an empty list.
 pub(crate) fn read(directory: &Path) -> io::Result<RevocationList> {

@@ -6,7 +6,8 @@
 //!
 //! This file decides the form, and reads and writes both forms. [`catch_up`] builds the checkpoint
 //! of another member from the pages that differ. [`repair`] finds and replaces damaged blocks. The
-//! other member answers both through [`block_requests`].
+//! other member answers both through [`block_requests`]. A [`builder`] makes the first checkpoint
+//! of a restored node.
 //!
 //! # Why a crash loses nothing
 //!
@@ -41,6 +42,7 @@
 //! An error in a step leaves the same on disk as a crash, and the next checkpoint begins again.
 
 pub(crate) mod block_requests;
+pub(crate) mod builder;
 pub(crate) mod catch_up;
 mod closest;
 mod last_copy;

@@ -99,10 +99,7 @@ impl Snapshot {
 
     /// The most that the page file needs for a snapshot that was read from format 1.
     pub fn needed_page_file_bytes(&self) -> u64 {
-        // Inner nodes take a 64th of the pages, with both their copies. Twice that also covers the
-        // upper levels. The smallest database has one inner node, and a copy of its first page.
-        let with_tree = |bytes: u64| bytes + bytes / 32 + 3 * PAGE_BYTES as u64;
-
+        let with_tree = |bytes| page_file_bytes(1, bytes);
         let unstored = self.databases.values().map(State::unstored_bytes);
         unstored.filter(|bytes| *bytes > 0).map(with_tree).sum()
     }
@@ -204,6 +201,13 @@ impl Content for Snapshot {
     fn write_to(&self, output: &mut dyn Write) -> io::Result<()> {
         self.write_from(0, output)
     }
+}
+
+/// The most that the page file needs for so many databases, which have so many bytes in all.
+pub const fn page_file_bytes(databases: u64, bytes: u64) -> u64 {
+    // Inner nodes take a 64th of the pages, with both their copies. Twice that also covers the
+    // upper levels. The smallest database has one inner node, and a copy of its first page.
+    bytes + bytes / 32 + databases * 3 * PAGE_BYTES as u64
 }
 
 /// Reads the pages after a damaged one, so that one round of repairs gets a whole bad area.

@@ -1,5 +1,6 @@
 //! The pages of a file as nodes store them: 4096 bytes each, and UTF-8.
 
+use std::fs::File;
 use std::io::{self, Write};
 use std::ops::Range;
 use std::path::Path;
@@ -15,6 +16,7 @@ use crate::file::database::Database;
 use crate::file::integrity::check_integrity;
 use crate::file::partial::PartialDirectory;
 use crate::file::reader::Reader as _;
+use crate::file::space::Place;
 use crate::file::write_back;
 
 /// SQLite reads the pages in the open transaction, also from a write-ahead log.
@@ -39,7 +41,21 @@ pub(crate) struct Image<'s> {
 struct Converted {
     database: Database,
     is_compared: bool,
+    file: File,
     _directory: PartialDirectory,
+}
+
+/// Whether a file is rewritten, and the expected size of the result.
+enum Conversion {
+    None,
+    /// Its free pages would take memory or disk space on every node.
+    Useful {
+        bytes: u64,
+    },
+    /// Nodes cannot read its pages.
+    Needed {
+        bytes: u64,
+    },
 }
 
 impl<'s> Image<'s> {
@@ -54,15 +70,18 @@ impl<'s> Image<'s> {
     /// a transaction, and is in one afterwards.
     pub(crate) fn of(
         source: &'s Database,
-        place: impl FnOnce() -> io::Result<PartialDirectory>,
+        place: Place<'_>,
         progress: &mut Progress,
     ) -> Result<Self> {
-        let converted = if needs_conversion(source)? {
-            let converted = Converted::of(source, place()?, progress);
-            Some(converted.context("cannot convert the file")?)
-        } else {
-            None
+        let directory = match conversion(source)? {
+            Conversion::None => None,
+            // A disk that has the data only once has no room for this.
+            Conversion::Useful { bytes } => place(bytes).ok(),
+            Conversion::Needed { bytes } => Some(place(bytes)?),
         };
+        let converted = directory.map(|directory| Converted::of(source, directory, progress));
+        let converted = converted.transpose().context("cannot convert the file")?;
+
         let mut database = converted.as_ref().map_or(source, |new| &new.database);
         let pages = database.integer("PRAGMA page_count")?;
         Ok(Self {
@@ -75,6 +94,15 @@ impl<'s> Image<'s> {
     pub(super) fn database(&self) -> &Database {
         let converted = self.converted.as_ref();
         converted.map_or(self.source, |converted| &converted.database)
+    }
+
+    /// The temporary file that has the pages, open for writing, if the source was converted.
+    #[cfg_attr(
+        not(target_os = "linux"),
+        expect(dead_code, reason = "only Linux creates a node")
+    )]
+    pub(crate) fn converted_file(&self) -> Option<&File> {
+        self.converted.as_ref().map(|converted| &converted.file)
     }
 
     pub(crate) fn bytes(&self) -> u64 {
@@ -123,13 +151,19 @@ pub(super) fn have_same_pages(one: &Database, other: &Database) -> Result<bool> 
     }
 }
 
-fn needs_conversion(mut source: &Database) -> Result<bool> {
-    // Free pages would take memory on every node.
-    let is_sparse =
-        source.integer("PRAGMA freelist_count")? * 4 > source.integer("PRAGMA page_count")?;
-    Ok(is_sparse
-        || !is_utf8(source)?
-        || usize::try_from(source.integer("PRAGMA page_size")?) != Ok(PAGE_BYTES))
+fn conversion(mut source: &Database) -> Result<Conversion> {
+    let pages = source.integer("PRAGMA page_count")?;
+    let free_pages = source.integer("PRAGMA freelist_count")?;
+    let page_bytes = source.integer("PRAGMA page_size")?;
+    let bytes = u64::try_from((pages - free_pages) * page_bytes).unwrap_or(0);
+
+    if !is_utf8(source)? || usize::try_from(page_bytes) != Ok(PAGE_BYTES) {
+        Ok(Conversion::Needed { bytes })
+    } else if free_pages * 4 > pages {
+        Ok(Conversion::Useful { bytes })
+    } else {
+        Ok(Conversion::None)
+    }
 }
 
 fn is_utf8(mut source: &Database) -> Result<bool> {
@@ -145,7 +179,7 @@ impl Converted {
         progress.begin("converting", Unit::Bytes, 0);
         let path = directory.path().join("database");
         // SQLite would create the file with the rights of the umask.
-        platform::create_private_file(&path)?;
+        let file = platform::create_private_file(&path)?;
         let version = source.integer("PRAGMA data_version")?;
         if is_utf8(source)? {
             vacuum(source, &path)?;
@@ -165,6 +199,7 @@ impl Converted {
         Ok(Self {
             database,
             is_compared,
+            file,
             _directory: directory,
         })
     }
