@@ -353,6 +353,62 @@ tests:
               summary: "The archive of db lacks the last 5 minutes."
               description: "See the log of the archiver."
 
+  - name: a moved archive, whose successor fails later
+    interval: 1m
+    input_series:
+      - series: 'dqlite_archive_timestamp_seconds{job="db", instance="a", archive="/old"}'
+        values: 0+60x2 stale
+      - series: 'dqlite_archive_given_up_timestamp_seconds{job="db", instance="b", archive="/old"}'
+        values: _x3 110x2 stale
+      - series: 'dqlite_archive_given_up_timestamp_seconds{job="db", instance="b"}'
+        values: 0x20
+      - series: 'dqlite_archive_timestamp_seconds{job="db", instance="b", archive="/new"}'
+        values: _x3 180+60x7 600x10
+    alert_rule_test:
+      - { eval_time: 12m, alertname: DqliteArchiveBehind }
+      - eval_time: 18m
+        alertname: DqliteArchiveBehind
+        exp_alerts:
+          - exp_labels: { job: db, archive: /new, severity: critical }
+            exp_annotations: &behind
+              summary: "The archive of db lacks the last 5 minutes."
+              description: "See the log of the archiver."
+
+  - name: a forgotten archive, one that is written afterwards, and a new one that stores nothing
+    interval: 1m
+    input_series:
+      - series: 'dqlite_archive_given_up_timestamp_seconds{job="db", instance="a"}'
+        values: 0x2 150x20
+      - series: 'dqlite_archive_timestamp_seconds{job="db", instance="b", archive="/forgotten"}'
+        values: 0 60 120x20
+      - series: 'dqlite_archive_timestamp_seconds{job="db", instance="a", archive="/continued"}'
+        values: 0+60x10 600x10
+      - series: 'dqlite_archive_timestamp_seconds{job="db", instance="a", archive="/empty"}'
+        values: _x15 1x5
+    alert_rule_test:
+      - { eval_time: 12m, alertname: DqliteArchiveBehind }
+      - eval_time: 18m
+        alertname: DqliteArchiveBehind
+        exp_alerts:
+          - exp_labels: { job: db, archive: /continued, severity: critical }
+            exp_annotations: *behind
+          - exp_labels: { job: db, archive: /empty, severity: critical }
+            exp_annotations: *behind
+
+  - name: an archive that was forgotten while the clock was ahead
+    interval: 1m
+    input_series:
+      - series: 'dqlite_archive_given_up_timestamp_seconds{job="db", instance="a"}'
+        values: 1000000x20
+      - series: 'dqlite_archive_timestamp_seconds{job="db", instance="a", archive="/dead"}'
+        values: 120x20
+    alert_rule_test:
+      - eval_time: 12m
+        alertname: DqliteArchiveBehind
+        exp_alerts:
+          - exp_labels: { job: db, archive: /dead, severity: critical }
+            exp_annotations: *behind
+
   - name: an archiver that fails after a minute, and a cluster without one
     interval: 1m
     input_series:

@@ -76,3 +76,27 @@ def test_node_has_valid_metrics_for_all_rules(tmp_path: Path) -> None:
         holder.close()
     assert len(set(series)) == len(series)
     promtool("check", "metrics", stdin=metrics)
+
+
+def test_metrics_name_the_archives_that_were_given_up(tmp_path: Path, until) -> None:
+    address, admin = free_addresses(2)
+
+    def given_up() -> set[str]:
+        with urllib.request.urlopen(f"http://{admin}/metrics") as answer:
+            series = r"^dqlite_archive_given_up_timestamp_seconds(\S*) [1-9]"
+            return set(re.findall(series, answer.read().decode(), re.MULTILINE))
+
+    def node_with(archive: Path | None) -> dqlite.Node:
+        return dqlite.Node(address, tmp_path / "n", admin_address=admin, archive=archive)
+
+    old, new = tmp_path / "old", tmp_path / "new"
+    with node_with(old) as node:
+        until(lambda: node.status()["archive"]["recorded"])
+        assert given_up() == set()
+
+    with node_with(new):
+        until(lambda: given_up() == {f'{{archive="{old}"}}'})
+
+    with node_with(None):
+        command("archive", "forget", address)
+        assert given_up() == {"", f'{{archive="{old}"}}', f'{{archive="{new}"}}'}

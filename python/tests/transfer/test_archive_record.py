@@ -47,19 +47,22 @@ def lead(node):
 
 
 def test_leader_without_the_archive_is_a_problem_until_an_operator_forgets_it(
-    start, members, until
+    start, members, tmp_path, until
 ):
     first, *_ = start("a", "a", "a")
     lead(first)
     until(lambda: first.status()["archive"]["recorded"])
     assert "the leader still writes" in run(members, "archive", "forget")
 
-    start(None, None, None)
+    _, second, _ = start(None, None, None)
     until(lambda: "lacks the option archive" in run(members, "cluster", "status"))
     assert "degraded" in run(members, "cluster", "status")
 
     assert "no longer expects" in run(members, "archive", "forget")
     until(lambda: "healthy" in run(members, "cluster", "status"))
+
+    lead(second)
+    until(lambda: set(second.status()["archive"]["given_up"]) == {"", str(tmp_path / "a")})
 
 
 def test_archive_moves_only_when_all_members_name_the_new_one(start, members, tmp_path, until):
@@ -69,8 +72,12 @@ def test_archive_moves_only_when_all_members_name_the_new_one(start, members, tm
 
     lead(second)
     until(lambda: "and not the cluster's archive" in run(members, "cluster", "status"))
+    assert second.status()["archive"]["given_up"] == {}
 
-    first, *_ = start("c", "c", "c")
+    first, second, _ = start("c", "c", "c")
     lead(first)
     until(lambda: first.status()["archive"]["recorded"] == str(tmp_path / "c"))
     until(lambda: "healthy" in run(members, "cluster", "status"))
+
+    lead(second)
+    until(lambda: set(second.status()["archive"]["given_up"]) == {str(tmp_path / "a")})

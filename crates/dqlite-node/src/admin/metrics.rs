@@ -169,6 +169,7 @@ pub(super) fn render(document: &Value) -> String {
     add_queues(&mut text, document);
     add_blocked(&mut text, document);
     add_archives(&mut text, document);
+    add_given_up_archives(&mut text, document);
     add_credentials(&mut text, document);
     let is_failing = truth(document["archive_error"].is_string());
     let help =
@@ -215,6 +216,21 @@ fn add_archives(text: &mut Text, document: &Value) {
     }
     let help = "Until when an archive is complete.";
     text.add("dqlite_archive_timestamp_seconds", "gauge", help, samples);
+}
+
+fn add_given_up_archives(text: &mut Text, document: &Value) {
+    let given_up = &document["archive"]["given_up"];
+    let forgotten = number(&given_up[""]).unwrap_or_default();
+    let mut samples: Vec<Sample> = vec![(String::new(), forgotten)];
+    for (place, time) in given_up.as_object().into_iter().flatten() {
+        if !place.is_empty() {
+            samples.extend(number(time).map(|time| (labels(&[("archive", place)]), time)));
+        }
+    }
+
+    let name = "dqlite_archive_given_up_timestamp_seconds";
+    let help = "When the cluster has left an archive. Without a label, all archives.";
+    text.add(name, "gauge", help, samples);
 }
 
 fn add_identity(text: &mut Text, document: &Value) {

@@ -101,10 +101,13 @@ pub(crate) fn check_leader(replica: &Replica) -> Result<(), Failure> {
 
 pub(crate) fn read(replica: &Replica) -> Result<(), Failure> {
     let recorded = archive_table::read(&replica.store).map_err(|error| of_store(error, replica))?;
+    let given_up =
+        archive_table::read_given_up(&replica.store).map_err(|error| of_store(error, replica))?;
     let moved = lineage::last_move(&replica.store).map_err(|error| of_store(error, replica))?;
 
     let mut places = replica.archive_places.lock();
     places.recorded = recorded;
+    places.given_up = given_up;
     places.awaits_archive = moved.is_some_and(|it| it.awaits_archive);
     Ok(())
 }
@@ -123,6 +126,7 @@ pub(crate) fn record_own(replica: &Replica) -> Result<(), Failure> {
 
 fn write(replica: &Replica, place: Option<&str>) -> Result<(), Failure> {
     check_disks(replica)?;
-    archive_table::write(&replica.store, place).map_err(|error| of_store(error, replica))?;
+    let now_s = unix_ms() / 1000;
+    archive_table::write(&replica.store, place, now_s).map_err(|error| of_store(error, replica))?;
     read(replica)
 }

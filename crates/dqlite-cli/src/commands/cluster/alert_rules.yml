@@ -139,14 +139,29 @@ groups:
           summary: The archiver of {{ $labels.job }} fails, or its leader runs none.
           description: "`dqlite cluster status` shows the error."
 
-      - alert: DqliteArchiveBehind
-        # Earlier releases name no archive. Their time counts only while no archive has a name.
+      # Earlier releases name no archive. Their time counts only while no archive has a name.
+      - record: dqlite:archive_complete:timestamp_seconds
         expr: |
-          time() - (
-            max by (job, archive)
-            (max_over_time(dqlite_archive_timestamp_seconds{archive!=""}[1d])) > 0
-            or on (job) max by (job) (max_over_time(dqlite_archive_timestamp_seconds[1d])) > 0
-          ) > 300
+          max by (job, archive)
+          (max_over_time(dqlite_archive_timestamp_seconds{archive!=""}[1d])) > 0
+          or on (job) max by (job) (max_over_time(dqlite_archive_timestamp_seconds[1d])) > 0
+
+      # A time in the future comes from a wrong clock, and would silence the alert until then.
+      - record: dqlite:archive_given_up:timestamp_seconds
+        expr: |
+          max by (job, archive)
+          (max_over_time(dqlite_archive_given_up_timestamp_seconds[1d])) > 0 <= time()
+
+      # An archive that was moved or forgotten counts again once somebody writes it. The clocks of
+      # two leaders may differ by 60 s. An archive with the time 1 has stored nothing, so it may be
+      # newer than `dqlite archive forget`.
+      - alert: DqliteArchiveBehind
+        expr: |
+          time() - dqlite:archive_complete:timestamp_seconds > 300
+          unless dqlite:archive_complete:timestamp_seconds
+            <= dqlite:archive_given_up:timestamp_seconds + 60
+          unless (dqlite:archive_complete:timestamp_seconds > 1)
+            <= on (job) group_left () dqlite:archive_given_up:timestamp_seconds{archive=""} + 60
         labels:
           severity: critical
         annotations:
