@@ -7,16 +7,17 @@ build-tests:
 	$(STAGE) "build of the tests" cargo build --locked --bins --tests
 
 # The shell is compared with sqlite3, a browser opens the console, the tutorial uses curl, strace
-# watches a backup sync, promtool checks the alert rules, HAProxy runs its file in deploy/, gpg
-# signs a mirror, and wheels are installed in a new venv.
+# watches a backup sync, promtool checks the alert rules, HAProxy and nginx run their files in
+# deploy/, openssl makes their certificate, gpg signs a mirror, and wheels are installed in a new venv.
 .PHONY: test-tools
 test-tools: $(BIN)/.test-tools
 	apt-cache show libdqlite0 >/dev/null 2>&1 || $(STAGE) "package lists" $(AS_ROOT) apt-get update
-	{ command -v sqlite3 && command -v chromedriver && command -v ip && command -v curl && command -v strace && command -v xz && command -v gpg && command -v gpg-agent; } >/dev/null || \
-	  $(STAGE) "Debian packages" $(APT_INSTALL) sqlite3 chromium chromium-driver iproute2 curl strace xz-utils gpg gpg-agent
+	{ command -v sqlite3 && command -v chromedriver && command -v ip && command -v curl && command -v strace && command -v xz && command -v gpg && command -v gpg-agent && command -v openssl; } >/dev/null || \
+	  $(STAGE) "Debian packages" $(APT_INSTALL) sqlite3 chromium chromium-driver iproute2 curl strace xz-utils gpg gpg-agent openssl
 	$(PYTHON) -c 'import ensurepip' 2>/dev/null || $(STAGE) python3-venv $(APT_INSTALL) python3-venv
 	command -v promtool >/dev/null || $(MAKE) $(BIN)/promtool
 	command -v haproxy >/dev/null || $(MAKE) $(BIN)/haproxy
+	command -v nginx >/dev/null || $(MAKE) $(BIN)/nginx
 	$(MAKE) $(BIN)/sqlite3-recover
 
 # Debian 12 has it in the package of the server, whose installation would start a service.
@@ -34,6 +35,15 @@ $(BIN)/haproxy: | $(BIN)/.tools
 	  "$$(dpkg-deb --field "$$folder"/*.deb Depends)"; \
 	dpkg-deb --extract "$$folder"/*.deb "$$folder/files"; \
 	install -m 755 "$$folder/files/usr/sbin/haproxy" $@
+
+# The same holds for nginx, whose service is in nginx-common.
+$(BIN)/nginx: | $(BIN)/.tools
+	folder=$$(mktemp -d); trap 'rm -rf "$$folder"' EXIT; \
+	$(STAGE) nginx bash -c "cd $$folder && apt-get download nginx"; \
+	$(STAGE) "libraries of nginx" $(AS_ROOT) apt-get satisfy -qq -y --no-install-recommends \
+	  "$$(dpkg-deb --field "$$folder"/*.deb Depends | sed 's/, nginx-common[^,]*//g')"; \
+	dpkg-deb --extract "$$folder"/*.deb "$$folder/files"; \
+	install -m 755 "$$folder/files/usr/sbin/nginx" $@
 
 # The tests of `backup --salvage` run `.recover`.
 $(BIN)/sqlite3-recover: | $(BIN)/.tools

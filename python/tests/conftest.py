@@ -32,6 +32,7 @@ INSTALL_COMMANDS = {
     "chromedriver": "sudo apt-get install chromium chromium-driver",
     "haproxy": "make .venv/bin/haproxy",
     "ip": "sudo apt-get install iproute2",
+    "nginx": "make .venv/bin/nginx",
     "promtool": "make .venv/bin/promtool",
     "sqlite3-recover": "make .venv/bin/sqlite3-recover",
     "xz": "sudo apt-get install xz-utils",

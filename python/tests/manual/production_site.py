@@ -1,6 +1,6 @@
 """Follows docs/production.md on three machines, in the namespaces of `test_production.py`.
 
-usage: production_site.py HAPROXY PROMTOOL
+usage: production_site.py HAPROXY NGINX PROMTOOL
 
 A machine is a directory and a network namespace. The archive is a folder. All programs have one
 user, the packages are those of the tests, and `production_systemctl.py` runs the units.
@@ -26,6 +26,7 @@ from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 
 import pytest
+from production_proxies import Proxies
 from production_systemctl import localized
 
 from dqlite._node.diagnostics import executable
@@ -38,6 +39,8 @@ COMMANDS = re.findall(r"^```sh\n(.*?)^```$", PAGE, re.DOTALL | re.MULTILINE)
 (DATABASES,) = re.findall(r"^```python\n(.*?)^```$", PAGE, re.DOTALL | re.MULTILINE)
 WAIT_TIMEOUT_S = 120
 FAILED_TASK = SITE / "failed-task"
+HAPROXY, NGINX, PROMTOOL = sys.argv[1:]
+PROXIES = Proxies(SITE / "10.0.0.9", HAPROXY, NGINX)
 
 STAND_INS = f"""
 useradd() {{ mkdir -p "$HOME"; }}
@@ -159,8 +162,14 @@ class Machine:
         self.holder.wait()
 
 
-def request(method: str, path: str, host: str = "10.0.0.9:80") -> dict[str, int] | None:
-    with closing(HTTPConnection(host, timeout=WAIT_TIMEOUT_S)) as server:
+def request(method: str, path: str, host: str | None = None) -> dict[str, int] | None:
+    """Without a host, the request comes from a visitor."""
+    if host is None:
+        server = PROXIES.connection(WAIT_TIMEOUT_S)
+    else:
+        server = HTTPConnection(host, timeout=WAIT_TIMEOUT_S)
+
+    with closing(server):
         server.request(method, path)
         response = server.getresponse()
         return json.load(response) if response.status == 200 else None
@@ -219,25 +228,23 @@ def start(machines: list[Machine], move_data: str) -> None:
     wait_until(lambda: all(shop_of(machine, "tea") for machine in machines))
 
 
-def start_load_balancer(haproxy: str) -> None:
-    root = SITE / "10.0.0.9"
-    (root / "etc/haproxy").mkdir(parents=True)
-    restart = f"systemctl() {{ {haproxy} -D -f /etc/haproxy/haproxy.cfg; }}\n"
-    shell(f"cd {ROOT}\n" + localized(restart + commands("haproxy"), root))
+def start_load_balancer() -> None:
+    PROXIES.use_one_user()
+    PROXIES.run(commands("haproxy"))
     wait_until(lambda: request("GET", "/items/tea"))
 
 
-def check_alerts(first: Machine, promtool: str) -> None:
+def check_alerts(first: Machine) -> None:
     """Prometheus accepts its configuration, and each node answers a request with its values."""
     first.paste("alert-rules")
-    root = SITE / "10.0.0.9"
+    root = PROXIES.root
     folder = root / "etc/prometheus"
     folder.mkdir()
     for file in ["opt/app/dqlite-ca.pem", "opt/app/dqlite.rules.yml", "etc/app/token"]:
         shutil.copy(first.root / file, folder)
     text = localized((ROOT / "deploy/prometheus.yml").read_text(), root)
     (folder / "prometheus.yml").write_text(text)
-    subprocess.run([promtool, "check", "config", folder / "prometheus.yml"], check=True)
+    subprocess.run([PROMTOOL, "check", "config", folder / "prometheus.yml"], check=True)
 
     values = dict(re.findall(r"^ +(\w+): (\S+)$", text, re.MULTILINE))
     token = Path(values["credentials_file"]).read_text().strip()
@@ -286,6 +293,25 @@ def deploy_broken_release(machine: Machine) -> None:
     machine.write("shop/settings.py", settings)
 
 
+def restart_leader(machines: list[Machine]) -> None:
+    """Take the steps of "Restart a machine" in docs/operations.md."""
+    first = machines[0]
+    machines[1].paste("cluster transfer")
+    file = PROXIES.root / "etc/haproxy/haproxy.cfg"
+    whole = file.read_text()
+
+    old = Path("/proc", (PROXIES.root / "run/haproxy.pid").read_text().strip(), "exe")
+    file.write_text(re.sub(r'server .*"\$H1".*', r"\g<0> disabled", whole))
+    PROXIES.run("systemctl reload haproxy")
+    wait_until(lambda: not old.exists())
+
+    first.run("systemctl restart app-web@8000")
+    first.paste("until dqlite")
+    wait_until(lambda: shop_of(first, "tea"))
+    file.write_text(whole)
+    PROXIES.run("systemctl reload haproxy")
+
+
 def replace_first(machines: list[Machine], orders: list[str]) -> None:
     second = machines[1]
     second.paste("cluster transfer")
@@ -303,20 +329,21 @@ def replace_first(machines: list[Machine], orders: list[str]) -> None:
         wait_until(lambda: shop_of(first, "tea"))
 
 
-def main(haproxy: str, promtool: str) -> None:
+def main() -> None:
     shell("ip link add lan type bridge; ip address add 10.0.0.9/24 dev lan; ip link set lan up")
     (SITE / "bucket").mkdir()
     machines = [Machine(number) for number in (1, 2, 3)]
     write_old_database(machines[0])
     start(machines, "db.sqlite3")
-    start_load_balancer(haproxy)
-    check_alerts(machines[0], promtool)
+    start_load_balancer()
+    check_alerts(machines[0])
 
     orders: list[str] = []
     with customer(orders):
         deploy_twice(machines)
         assert not FAILED_TASK.exists(), "a deployment has ended the child process of a task"
         deploy_broken_release(machines[1])
+        restart_leader(machines)
     replace_first(machines, orders)
     assert orders
     milk = shop_of(machines[0], "milk")
@@ -336,4 +363,4 @@ def main(haproxy: str, promtool: str) -> None:
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    main()

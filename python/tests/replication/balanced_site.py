@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import multiprocessing
 import os
+import re
 import signal
 import socket
 import subprocess
@@ -24,6 +25,7 @@ from pathlib import Path
 import dqlite
 
 CONFIGURATION = Path(__file__).parents[3] / "deploy/haproxy.cfg"
+PORT = 8080
 HOSTS = ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
 MEMBERS = [f"{host}:9001" for host in HOSTS]
 SECRET = "secret-of-a-test-that-protects-nothing"
@@ -95,8 +97,11 @@ class Site:
         with connect() as conn:
             conn.execute("CREATE TABLE orders (path)")
 
+        # The namespace has no other user, and the test writes no log of the system.
+        text = re.sub(r"(?m)^ +(user|group|chroot) .*", "", CONFIGURATION.read_text())
+        Path("haproxy.cfg").write_text(text.replace("/dev/log", "stderr"))
         self.balancer = stack.enter_context(
-            subprocess.Popen([sys.argv[1], "-db", "-f", CONFIGURATION])
+            subprocess.Popen([sys.argv[1], "-db", "-f", "haproxy.cfg"])
         )
         stack.callback(self.balancer.kill)
         wait_until(lambda: self.reached_by("GET") == set(HOSTS))
@@ -107,7 +112,7 @@ class Site:
     def request(self, method: str) -> str | None:
         """Return the machine that has served a new request."""
         path = f"/{uuid.uuid4()}"
-        with closing(HTTPConnection("127.0.0.1", 80, timeout=WAIT_TIMEOUT_S)) as balancer:
+        with closing(HTTPConnection("127.0.0.1", PORT, timeout=WAIT_TIMEOUT_S)) as balancer:
             balancer.request(method, path)
             machine = balancer.getresponse().getheader("Machine")
 
@@ -208,13 +213,13 @@ def check_names_nobody(stack: ExitStack) -> None:
 
 def reload_beside_kept_connection(stack: ExitStack) -> None:
     site = Site(stack, HOSTS)
-    kept = stack.enter_context(closing(HTTPConnection("127.0.0.1", 80, timeout=WAIT_TIMEOUT_S)))
+    kept = stack.enter_context(closing(HTTPConnection("127.0.0.1", PORT, timeout=WAIT_TIMEOUT_S)))
     kept.request("GET", "/")
     kept.getresponse().read()
 
     def refuses_connections() -> bool:
         with socket.socket() as probe:
-            return probe.connect_ex(("127.0.0.1", 80)) != 0
+            return probe.connect_ex(("127.0.0.1", PORT)) != 0
 
     # A reload sends this signal to the old process.
     site.balancer.send_signal(signal.SIGUSR1)

@@ -13,7 +13,7 @@ pytestmark = [
     pytest.mark.needs("haproxy", "ip"),
 ]
 
-# The file runs unchanged, so its addresses and ports need a network of their own.
+# The file keeps its addresses and ports, so it needs a network of its own.
 LOOPBACK_ONLY = Path(__file__).parents[3] / "tools/loopback-only"
 SITE = Path(__file__).with_name("balanced_site.py")
 

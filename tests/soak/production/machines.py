@@ -7,6 +7,7 @@ import contextlib
 import json
 import os
 import re
+import shlex
 import shutil
 import signal
 import socket
@@ -25,7 +26,9 @@ PAGE = (ROOT / "docs/production.md").read_text()
 (DATABASES,) = re.findall(r"^```python\n(DATABASES = .*?)^```$", PAGE, re.DOTALL | re.MULTILINE)
 
 WEB_PORT = 8000
-WEB_WORKERS = 2
+WEB_UNIT = (ROOT / "deploy/app-web@.service").read_text().replace("%i", str(WEB_PORT))
+WEB_FLAGS = shlex.split(re.search(r"(?m)^ExecStart=\S+gunicorn (.*) mysite.wsgi$", WEB_UNIT)[1])
+WEB_WORKERS = int(WEB_FLAGS[WEB_FLAGS.index("--workers") + 1])
 WAIT_TIMEOUT_S = 120
 POLL_INTERVAL_S = 0.2
 
@@ -253,8 +256,7 @@ class Server(Program):
     """The commands of `deploy/app-web@.service`."""
 
     def __init__(self, machine, name):
-        gunicorn = ("-m", "gunicorn", f"--workers={WEB_WORKERS}", f"--bind=:{WEB_PORT}")
-        super().__init__(machine, name, *gunicorn, "shop.wsgi")
+        super().__init__(machine, name, "-m", "gunicorn", *WEB_FLAGS, "shop.wsgi")
 
     def start(self):
         self._migrate()
