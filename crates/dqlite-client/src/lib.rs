@@ -206,7 +206,7 @@ pub use transport::security::answered_in_tls;
 /// Internals that other crates of this project use. They can change in any version.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::support::duration;
+    pub use crate::support::{duration, whole_file};
     #[cfg(feature = "tokio")]
     pub use crate::transport::source::connect_from;
     pub use crate::transport::source::is_own_address;

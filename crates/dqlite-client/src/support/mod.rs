@@ -6,3 +6,4 @@ pub(crate) mod clock;
 pub mod duration;
 pub(crate) mod environment;
 pub mod secrets;
+pub mod whole_file;
