@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Iterator, Sequence
 from typing import Any, final
 
@@ -17,7 +18,10 @@ class Row(Sequence[Any]):
     A name means the first column that has it, regardless of ASCII case, as in ``sqlite3``.
     """
 
-    __slots__ = ("_names", "_values")
+    __slots__ = ("_names", "_positions", "_values")
+
+    _positions: dict[str, int]
+    """Set by the first search for a name."""
 
     def __init__(
         self,
@@ -65,11 +69,17 @@ class Row(Sequence[Any]):
         if not isinstance(key, str):
             text = f"Row indices must be int or str, not {type(key).__name__}"
             raise TypeError(text)
-        folded = key.lower() if key.isascii() else None
-        for name, value in zip(self._names, self._values, strict=False):
-            if name == key or (name.isascii() and name.lower() == folded):
-                return value
-        raise MissingColumnError(key)
+        positions: dict[str, int] | None = getattr(self, "_positions", None)
+        if positions is None:
+            positions = self._positions = _positions_of(self._names)
+        try:
+            return self._values[positions[key.lower() if key.isascii() else key]]
+        except LookupError:
+            raise MissingColumnError(key) from None
+
+    def __getstate__(self) -> tuple[None, dict[str, Any]]:
+        """Return what a pickle contains: the names and the values."""
+        return None, {"_names": self._names, "_values": self._values}
 
     def __iter__(self) -> Iterator[Any]:
         """Iterate over the values."""
@@ -92,3 +102,12 @@ class Row(Sequence[Any]):
     def __repr__(self) -> str:
         """Show names and values."""
         return f"Row({', '.join(f'{name}={value!r}' for name, value in self.items())})"
+
+
+@functools.lru_cache(64)
+def _positions_of(names: tuple[str, ...]) -> dict[str, int]:
+    """Return the first position of each name, in lower case if it is ASCII. Rows share it."""
+    positions: dict[str, int] = {}
+    for position, name in enumerate(names):
+        positions.setdefault(name.lower() if name.isascii() else name, position)
+    return positions

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use crate::decode_error::DecodeError;
 use crate::encoding::{self, Reader, WORD, padded};
 use crate::framing::Limits;
+use crate::internal::name_index::NameIndex;
 use crate::value::ValueRef;
 
 /// The marker of a message that is followed by more of the same result.
@@ -24,11 +25,20 @@ pub const PART: u64 = 0xeeee_eeee_eeee_eeee;
 pub const DONE: u64 = 0xffff_ffff_ffff_ffff;
 
 /// The column names of a result, and their encoded form.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct Columns {
     names: Vec<String>,
     wire: Bytes,
+    index: NameIndex,
 }
+
+impl PartialEq for Columns {
+    fn eq(&self, other: &Self) -> bool {
+        self.wire == other.wire
+    }
+}
+
+impl Eq for Columns {}
 
 impl Columns {
     /// Creates columns with these names, for servers.
@@ -42,6 +52,7 @@ impl Columns {
         Self {
             names,
             wire: wire.into(),
+            index: NameIndex::default(),
         }
     }
 
@@ -61,6 +72,7 @@ impl Columns {
         Ok(Self {
             names,
             wire: region.slice(..reader.position()),
+            index: NameIndex::default(),
         })
     }
 
@@ -87,7 +99,13 @@ impl Columns {
 
     /// The index of the first column with exactly this name.
     pub fn position(&self, name: &str) -> Option<usize> {
-        self.names.iter().position(|column| column == name)
+        self.index.first(self.names.iter(), name.as_bytes())
+    }
+
+    /// The index of the last column with exactly this name.
+    #[doc(hidden)]
+    pub fn last_position(&self, name: &str) -> Option<usize> {
+        self.index.last(self.names.iter(), name.as_bytes())
     }
 }
 

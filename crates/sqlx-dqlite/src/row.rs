@@ -55,7 +55,7 @@ impl sqlx_core::row::Row for DqliteRow {
 impl ColumnIndex<DqliteRow> for &str {
     /// Of several columns with the name, sqlx's SQLite driver takes the last.
     fn index(&self, row: &DqliteRow) -> Result<usize> {
-        let found = row.row.columns().iter().rposition(|name| name == self);
+        let found = row.row.last_position(self);
         found.ok_or_else(|| Error::ColumnNotFound((*self).to_owned()))
     }
 }

@@ -1,11 +1,13 @@
 //! JSON: numbers with all their digits, blobs in base64, infinities as 1e999.
 
+use std::collections::HashMap;
 use std::fmt::Write as _;
 use std::io::{self, Write};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use dqlite_client::proto::ValueRef;
+use dqlite_client::proto::internal::name_index::MAX_SCANNED_NAMES;
 
 use super::value::real;
 use super::{Format, Record};
@@ -39,18 +41,24 @@ impl Format for Lines {
 
 pub(crate) fn object(record: &Record<'_>) -> String {
     let mut text = String::from("{");
+    let mut counts: HashMap<&str, usize> = HashMap::new();
     for (at, (name, value)) in record.names.iter().zip(&record.values).enumerate() {
         if at > 0 {
             text.push(',');
         }
-        let earlier = record.names.iter().take(at);
-        let same = earlier.filter(|earlier| *earlier == name).count();
-        let key = if same > 0 {
-            format!("{name}:{}", same + 1)
+        let occurrence = if record.names.len() <= MAX_SCANNED_NAMES {
+            let so_far = record.names.iter().take(at + 1);
+            so_far.filter(|other| *other == name).count()
         } else {
-            name.clone()
+            let count = counts.entry(name).or_default();
+            *count += 1;
+            *count
         };
-        text.push_str(&string(&key));
+        if occurrence > 1 {
+            text.push_str(&string(&format!("{name}:{occurrence}")));
+        } else {
+            text.push_str(&string(name));
+        }
         text.push(':');
         push_value(*value, &mut text);
     }

@@ -42,10 +42,10 @@ impl Parameters {
             return Err(Failure::failed("the statement has too many parameters"));
         }
         let name = |number: u32| {
-            let named = wanted.names.iter().find(|(_, own)| *own == number);
+            let named = wanted.name_of(number);
             named.map_or_else(
                 || format!("?{number}"),
-                |(name, _)| String::from_utf8_lossy(name).into_owned(),
+                |name| String::from_utf8_lossy(name).into_owned(),
             )
         };
         let names: Vec<String> = (1..=wanted.count).map(name).collect();

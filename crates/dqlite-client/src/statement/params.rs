@@ -1,5 +1,6 @@
 //! Statement parameters, by position or by name.
 
+use dqlite_proto::internal::name_index::NameIndex;
 use dqlite_proto::sql::Parameters;
 
 use crate::error::{Error, Result};
@@ -138,21 +139,24 @@ impl Params for &[(&str, &dyn ToParam)] {
             return Err(Error::usage("the statement has parameters without a name"));
         }
 
-        let is = |name: &[u8], key: &str| {
-            let bare = name.get(1..).unwrap_or_default();
-            name == key.as_bytes() || bare == key.as_bytes()
-        };
+        let names = wanted.names.iter().map(|(name, _)| *name);
+        let (by_name, by_bare_name) = (NameIndex::default(), NameIndex::default());
         for (key, _) in self {
-            if !wanted.names.iter().any(|(name, _)| is(name, key)) {
+            let found = by_name.first(names.clone(), key.as_bytes());
+            let bare_names = names.clone().map(bare);
+            if found.is_none() && by_bare_name.first(bare_names, key.as_bytes()).is_none() {
                 return Err(Error::usage(format!(
                     "the statement has no parameter {key:?}"
                 )));
             }
         }
 
-        for (name, _) in &wanted.names {
+        let by_key = NameIndex::default();
+        let find = |key| by_key.first(self.iter().map(|(key, _)| key), key);
+        for name in names {
             let shown = String::from_utf8_lossy(name);
-            let Some((_, value)) = self.iter().find(|(key, _)| is(name, key)) else {
+            let first = [name, bare(name)].into_iter().filter_map(find).min();
+            let Some((_, value)) = first.map(|at| self[at]) else {
                 return Err(Error::usage(format!(
                     "no value given for the parameter {shown}"
                 )));
@@ -166,6 +170,11 @@ impl Params for &[(&str, &dyn ToParam)] {
         }
         Ok(())
     }
+}
+
+/// The name of a parameter without its prefix.
+fn bare(name: &[u8]) -> &[u8] {
+    name.get(1..).unwrap_or_default()
 }
 
 macro_rules! tuples {
@@ -209,6 +218,19 @@ mod tests {
         let mut out = dqlite_proto::Params::new();
         params.write(&statement.parameters, &mut out)?;
         Ok(out.as_ref().values().map(Into::into).collect())
+    }
+
+    #[test]
+    fn each_of_very_many_names_gets_its_value() {
+        let numbers: Vec<i64> = (0..100_000).collect();
+        let keys: Vec<String> = numbers.iter().map(|number| format!("p{number}")).collect();
+        let names = keys.join(", :");
+        let values = numbers.iter().map(|number| number as &dyn ToParam);
+        let given: Vec<_> = keys.iter().map(String::as_str).zip(values).rev().collect();
+
+        let bound = bind(&format!("SELECT :{names}, :{names}"), given.as_slice()).unwrap();
+        let expected = numbers.into_iter().map(dqlite_proto::Value::Integer);
+        assert!(bound.into_iter().eq(expected));
     }
 
     #[test]

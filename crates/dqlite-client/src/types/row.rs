@@ -163,7 +163,13 @@ impl Row {
 
     /// Returns true if the column exists.
     pub fn has(&self, column: impl Column) -> bool {
-        column.find(self).is_ok()
+        column.is_in(self)
+    }
+
+    /// The index of the last column with this name, which is the one that sqlx reads.
+    #[doc(hidden)]
+    pub fn last_position(&self, name: &str) -> Option<usize> {
+        self.page.columns.last_position(name)
     }
 
     /// Returns the type of the value in a column. In SQLite each row can have another one.
@@ -247,6 +253,15 @@ impl Cell {
 pub trait Column {
     /// The index of the column.
     fn find(self, row: &Row) -> Result<usize>;
+
+    /// Returns true if the row has the column.
+    #[doc(hidden)]
+    fn is_in(self, row: &Row) -> bool
+    where
+        Self: Sized,
+    {
+        self.find(row).is_ok()
+    }
 }
 
 impl Column for usize {
@@ -266,6 +281,11 @@ impl Column for &str {
             .columns
             .position(self)
             .ok_or_else(|| no_column(&self, row))
+    }
+
+    /// The error of `find` would list all columns.
+    fn is_in(self, row: &Row) -> bool {
+        row.page.columns.position(self).is_some()
     }
 }
 

@@ -8,6 +8,7 @@ mod parameters;
 mod pragmas;
 mod token;
 
+use std::collections::BTreeSet;
 use std::str;
 
 use crate::outcome::Effect;
@@ -314,6 +315,8 @@ struct StatementReader<'a> {
     head: Head,
     /// True after the word RETURNING, until the next token shows whether it is a clause.
     maybe_returning: bool,
+    /// For [`Parameters::add`].
+    later_names: BTreeSet<&'a [u8]>,
 }
 
 /// The state at the beginning of a statement.
@@ -354,6 +357,7 @@ impl<'a> StatementReader<'a> {
             depth: 0,
             head: Head::Verb,
             maybe_returning: false,
+            later_names: BTreeSet::new(),
         }
     }
 
@@ -379,7 +383,10 @@ impl<'a> StatementReader<'a> {
         match token.kind {
             TokenKind::Open => self.depth = self.depth.saturating_add(1),
             TokenKind::Close => self.depth = self.depth.saturating_sub(1),
-            TokenKind::Parameter => self.statement.parameters.add(token.text),
+            TokenKind::Parameter => self
+                .statement
+                .parameters
+                .add(token.text, &mut self.later_names),
             TokenKind::Word => self.word(token),
             _ => {}
         }

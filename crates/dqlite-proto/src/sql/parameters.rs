@@ -1,6 +1,10 @@
 //! The parameters of a statement, and the values that they take.
 
+use std::collections::BTreeSet;
 use std::str;
+
+use crate::internal::name_index::MAX_SCANNED_NAMES;
+use crate::params::PARAMS_MAX;
 
 /// The parameters of a statement, numbered as SQLite does.
 ///
@@ -18,7 +22,8 @@ pub struct Parameters<'a> {
 }
 
 impl<'a> Parameters<'a> {
-    pub(super) fn add(&mut self, text: &'a [u8]) {
+    /// Adds the next parameter of the text. `later` has the names that are too many to compare.
+    pub(super) fn add(&mut self, text: &'a [u8], later: &mut BTreeSet<&'a [u8]>) {
         let next = self.count.saturating_add(1);
         match text {
             b"?" => {
@@ -27,19 +32,30 @@ impl<'a> Parameters<'a> {
             }
             [b'?', digits @ ..] => {
                 let number = number(digits).unwrap_or(u32::MAX);
-                let taken = |(name, given): &(&[u8], u32)| {
-                    *given == number && ordinal(name).is_some_and(|ordinal| ordinal != number)
-                };
-                self.has_positional |= self.names.iter().any(taken);
+                let given = self.name_of(number).and_then(ordinal);
+                self.has_positional |= given.is_some_and(|ordinal| ordinal != number);
                 self.count = self.count.max(number);
             }
+            // The statement is refused for its count, so further names would only take memory.
+            _ if self.names.len() > PARAMS_MAX => {}
             name => {
-                if !self.names.iter().any(|(known, _)| *known == name) {
+                let mut early = self.names.iter().take(MAX_SCANNED_NAMES);
+                let is_new = !early.any(|(known, _)| *known == name)
+                    && (self.names.len() < MAX_SCANNED_NAMES || later.insert(name));
+                if is_new {
                     self.names.push((name, next));
                     self.count = next;
                 }
             }
         }
+    }
+
+    /// The name of the parameter with this number, if it has one.
+    #[doc(hidden)]
+    pub fn name_of(&self, number: u32) -> Option<&'a [u8]> {
+        // Each new name takes a higher number than all before it.
+        let found = self.names.binary_search_by_key(&number, |(_, own)| *own);
+        self.names.get(found.ok()?).map(|(name, _)| *name)
     }
 
     /// Returns which positional value each parameter takes.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use dqlite_proto::Columns;
+use dqlite_proto::internal::name_index::{MAX_SCANNED_NAMES, NameIndex};
 use pyo3::exceptions::{PyIndexError, PyKeyError, PyTypeError};
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyInt, PyList, PySlice, PyString, PyTuple};
@@ -15,6 +16,8 @@ pub(crate) type CachedHeader = (Arc<Columns>, Arc<Header>);
 /// The column names of one result, shared by its records.
 pub(crate) struct Header {
     names: Vec<Py<PyString>>,
+    by_name: NameIndex,
+    by_lowercase_name: NameIndex,
     /// A record that Python has made can hold any object. Its own header keeps the last reference
     /// to the values, so the rows of a result cost no permit.
     _values: Option<Guarded<Py<PyTuple>>>,
@@ -28,6 +31,8 @@ impl Header {
         let names = names.map(|name| PyString::new(py, name).unbind()).collect();
         Arc::new(Self {
             names,
+            by_name: NameIndex::default(),
+            by_lowercase_name: NameIndex::default(),
             _values: None,
         })
     }
@@ -61,6 +66,10 @@ impl Header {
     /// Returns the first column with exactly this name, or else the first that differs only in
     /// ASCII case.
     fn position(&self, py: Python<'_>, name: &str) -> PyResult<Option<usize>> {
+        if self.names.len() > MAX_SCANNED_NAMES {
+            return Ok(self.indexed_position(py, name));
+        }
+
         let mut folded = None;
         for (at, own) in self.names.iter().enumerate() {
             let own = own.to_str(py)?;
@@ -72,6 +81,24 @@ impl Header {
             }
         }
         Ok(folded)
+    }
+
+    /// The same for a wide row, where `dict(row)` would compare each name with all others.
+    fn indexed_position(&self, py: Python<'_>, name: &str) -> Option<usize> {
+        // The names were made from UTF-8.
+        let names = self
+            .names
+            .iter()
+            .map(|own| own.to_str(py).unwrap_or_default());
+        if let Some(at) = self.by_name.first(names.clone(), name.as_bytes()) {
+            return Some(at);
+        }
+
+        let (names, name) = (
+            names.map(str::to_ascii_lowercase),
+            name.to_ascii_lowercase(),
+        );
+        self.by_lowercase_name.first(names, name.as_bytes())
     }
 }
 
@@ -123,6 +150,8 @@ impl Record {
                 .iter()
                 .map(|name| PyString::new(py, name).unbind())
                 .collect(),
+            by_name: NameIndex::default(),
+            by_lowercase_name: NameIndex::default(),
             _values: Some(Guarded::new(values.clone().unbind())),
         };
         Ok(Self::of(&Arc::new(header), values))
