@@ -110,8 +110,8 @@ impl NodeDump<'_> {
 
         progress.begin("copying", Unit::Bytes, self.input.bytes);
         let mut session = Session::default();
-        sql_dump::each_script(self.input, self.text, progress, |line, script| {
-            for statement in statements(script) {
+        sql_dump::each_statement(self.input, self.text, progress, |line, sql| {
+            for statement in statements(sql) {
                 let done = session.run(transaction, &statement);
                 done.map_err(|failure| self.at_line(line, failure))?;
             }

@@ -9,18 +9,16 @@ use encoding_rs::{Encoding, UTF_8};
 use super::decode::{self, TextReader};
 use super::dialect::Dialect;
 use super::escapes::{self, Backslashes};
+use super::limits::SAMPLE_BYTES;
 use super::options::{BadRows, FileFormat, Switch, TextOptions};
 use super::records::{Field, Parser, Record};
 use super::rows::{Cell, OnRow, Row, RowFile};
 use super::target::TargetColumn;
 use crate::cli::failure::{Context as _, Failure, Result};
-use crate::cli::progress::{Progress, counted};
+use crate::cli::progress::{Progress, Unit, counted};
 use crate::export::row_writer::{ExportFormat, RowWriter};
 use crate::file::input::Input;
 use crate::format::formulas;
-
-/// The text that is examined for separator and header.
-const SAMPLE_BYTES: u64 = 256 << 10;
 
 /// What becomes of rows without any value. Spreadsheets write them as filler, exports for NULL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,6 +39,8 @@ pub(super) struct CsvFile<'a> {
     /// True if `dqlite export` may have written the file.
     is_export: bool,
     empty_rows: EmptyRows,
+    /// The line of the last row with a value. Only `KeepInner` needs it.
+    last_filled_line: u64,
     unescaped_names: usize,
 }
 
@@ -59,7 +59,7 @@ impl<'a> CsvFile<'a> {
         };
         let mut sample = Vec::new();
         TextReader::open(input, encoding)?
-            .take(SAMPLE_BYTES)
+            .take(SAMPLE_BYTES as u64)
             .read_to_end(&mut sample)
             .map_err(decode::read_failure)?;
         let sample = String::from_utf8_lossy(&sample);
@@ -91,6 +91,7 @@ impl<'a> CsvFile<'a> {
             has_escapes,
             is_export,
             empty_rows,
+            last_filled_line: 0,
             unescaped_names: 0,
         };
 
@@ -102,7 +103,43 @@ impl<'a> CsvFile<'a> {
             }
             file.dialect.header.push(name);
         }
+
+        if empty_rows == EmptyRows::KeepInner {
+            file.last_filled_line = file.find_last_filled_line(progress)?;
+        }
         Ok(file)
+    }
+
+    /// This takes a pass of its own, because any number of empty rows may precede a value.
+    fn find_last_filled_line(&self, progress: &mut Progress) -> Result<u64> {
+        progress.begin("reading", Unit::Bytes, self.input.bytes);
+        let mut line = 0;
+        self.each_record(progress, |record| {
+            if !self.is_empty(record) {
+                line = record.line;
+            }
+            Ok(())
+        })?;
+        Ok(line)
+    }
+
+    fn each_record(
+        &self,
+        progress: &mut Progress,
+        mut each: impl FnMut(&Record) -> Result<()>,
+    ) -> Result<()> {
+        let mut parser = Parser::new(self.dialect.separator, self.dialect.syntax);
+        let reader = TextReader::open(self.input, self.encoding)?;
+        reader.each_piece(progress, |text| parser.push(text, &mut each))?;
+        parser.end(&mut each)
+    }
+
+    fn is_empty(&self, record: &Record) -> bool {
+        if self.is_export {
+            record.filled() == 0
+        } else {
+            record.is_blank() && (self.dialect.width > 1 || !record.fields[0].is_quoted)
+        }
     }
 
     fn plain<'t>(&self, text: &'t str) -> Cow<'t, str> {
@@ -194,45 +231,33 @@ impl RowFile for CsvFile<'_> {
         let Dialect {
             width, first_line, ..
         } = self.dialect;
-        let (mut warning, mut waiting) = (None, Vec::new());
-        let (mut empty, mut kept) = (0, 0);
-        let mut each = |record: &Record| {
+        let mut warning = None;
+        let (mut kept, mut left_out) = (0, 0);
+        let read = self.each_record(progress, |record| {
             if record.line < first_line || record.is_blank() && record.fields.len() < width {
                 return Ok(());
             }
-            let is_empty = if self.is_export {
-                record.filled() == 0
-            } else {
-                record.is_blank() && (width > 1 || !record.fields[0].is_quoted)
-            };
-            empty += u64::from(is_empty);
-            match self.empty_rows {
-                EmptyRows::Skip if is_empty => return Ok(()),
-                EmptyRows::KeepInner if is_empty => {
-                    waiting.push(record.clone());
+            if self.is_empty(record) {
+                let is_kept = match self.empty_rows {
+                    EmptyRows::Keep => true,
+                    EmptyRows::KeepInner => record.line < self.last_filled_line,
+                    EmptyRows::Skip => false,
+                };
+                if !is_kept {
+                    left_out += 1;
                     return Ok(());
                 }
-                _ => kept = empty * u64::from(self.empty_rows != EmptyRows::Skip),
+                kept += 1;
             }
             if let Some(found) = self.check_quotes(record)? {
                 warning.get_or_insert(found);
             }
-            for earlier in waiting.drain(..) {
-                self.pass_on(&earlier, on_row)?;
-            }
             self.pass_on(record, on_row)
-        };
-        let mut parser = Parser::new(self.dialect.separator, self.dialect.syntax);
-        let reader = TextReader::open(self.input, self.encoding)?;
-        let read = reader.each_piece(progress, |text| parser.push(text, &mut each));
-        let read = read.and_then(|()| parser.end(&mut each));
+        });
         read.context(self.input)?;
         let notes = [
             (kept, "imported as NULL; --empty-rows off leaves them out"),
-            (
-                empty - kept,
-                "left out; --empty-rows on imports them as NULL",
-            ),
+            (left_out, "left out; --empty-rows on imports them as NULL"),
         ];
         let notes = notes.into_iter().filter(|(rows, _)| *rows > 0);
         let notes =

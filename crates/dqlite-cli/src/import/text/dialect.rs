@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 
+use super::limits::{MAX_COLUMNS, SAMPLE_BYTES};
 use super::options::{FileFormat, Switch, TextOptions};
 use super::records::{Field, Parser, Record, Syntax};
 use super::target::TargetColumn;
@@ -44,8 +45,9 @@ impl Dialect {
         let mut records = records(sample, separator, has_quotes);
         let skipped = options.skip.unwrap_or(0).max(named.is_some().into()) as u64;
         records.retain(|record| record.line > skipped && !record.is_blank());
-        let empty = || Failure::damaged("the file has no rows");
+        let empty = || no_rows(sample);
         let width = usual_width(&records).ok_or_else(empty)?;
+        check_width(width)?;
         let mut dialect = Self {
             separator,
             syntax: Syntax {
@@ -79,6 +81,7 @@ impl Dialect {
             refuse_numbers(header)?;
         }
         dialect.width = width.max(header.filled());
+        check_width(dialect.width)?;
         dialect.header = header
             .fields
             .iter()
@@ -105,6 +108,26 @@ impl Dialect {
         });
         above.chain(doubt).collect()
     }
+}
+
+fn no_rows(sample: &str) -> Failure {
+    if sample.len() < SAMPLE_BYTES {
+        return Failure::damaged("the file has no rows");
+    }
+    Failure::damaged(format!(
+        "the first row does not end within the limit of {} KiB. Nothing was imported",
+        SAMPLE_BYTES >> 10
+    ))
+}
+
+fn check_width(width: usize) -> Result<()> {
+    if width > MAX_COLUMNS {
+        return Err(Failure::damaged(format!(
+            "the file has {width} columns, more than the limit of {MAX_COLUMNS}. Nothing was \
+             imported"
+        )));
+    }
+    Ok(())
 }
 
 /// The separator: the one with which the first row names the columns, else the likeliest.
@@ -245,7 +268,7 @@ fn records(sample: &str, separator: char, has_quotes: bool) -> Vec<Record> {
     };
     // An open quote is reported when the whole file is read.
     let _ = parser.push(sample, &mut each);
-    if !sample.ends_with('\n') && sample.len() < 1 << 17 {
+    if !sample.ends_with('\n') && sample.len() < SAMPLE_BYTES {
         let _ = parser.end(&mut each);
     }
     records

@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 use std::io::{self, BufRead};
 
-use memchr::{memchr, memchr2};
+use memchr::memchr;
 
 /// What the backslashes of a file are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,23 +19,18 @@ pub(super) enum Backslashes {
 impl Backslashes {
     pub(super) fn of(mut text: impl BufRead) -> io::Result<Self> {
         let mut found = Self::Literal;
-        let mut line = Vec::new();
-        while read_line(&mut text, &mut line)? {
-            let mut rest = line.as_slice();
-            while let Some(at) = memchr(b'\\', rest) {
-                let (before, after) = rest.split_at(at);
-                let is_drive = matches!(
-                    before,
-                    [b'A'..=b'Z', b':'] | [.., b'\t' | b' ' | b'"', b'A'..=b'Z', b':']
-                );
-                match after.get(1) {
-                    Some(b't' | b'n' | b'r') if is_drive => found = Self::Paths,
-                    Some(b't' | b'n' | b'r' | b'\\') if found == Self::Paths => {}
-                    Some(b't' | b'n' | b'r' | b'\\') => found = Self::Escapes,
-                    _ => return Ok(Self::Literal),
-                }
-                rest = &after[2..];
+        while let Some(before) = skip_past_backslash(&mut text)? {
+            let is_drive = matches!(
+                before,
+                [b'\n' | b'\r' | b'\t' | b' ' | b'"', b'A'..=b'Z', b':']
+            );
+            match text.fill_buf()?.first() {
+                Some(b't' | b'n' | b'r') if is_drive => found = Self::Paths,
+                Some(b't' | b'n' | b'r' | b'\\') if found == Self::Paths => {}
+                Some(b't' | b'n' | b'r' | b'\\') => found = Self::Escapes,
+                _ => return Ok(Self::Literal),
             }
+            text.consume(1);
         }
         Ok(found)
     }
@@ -52,24 +47,26 @@ impl Backslashes {
     }
 }
 
-/// Replaces `line` by the next one. Returns false at the end of the text.
-///
-/// CR ends a line, too. Otherwise a file with such line ends would be in memory as a whole.
-fn read_line(text: &mut impl BufRead, line: &mut Vec<u8>) -> io::Result<bool> {
-    line.clear();
+/// Returns the three bytes before the next backslash, or `None` at the end of the text. Line ends
+/// stand for the bytes before the place where the search begins.
+fn skip_past_backslash(text: &mut impl BufRead) -> io::Result<Option<[u8; 3]>> {
+    let mut before = [b'\n'; 3];
     loop {
         let piece = text.fill_buf()?;
         if piece.is_empty() {
-            return Ok(!line.is_empty());
+            return Ok(None);
         }
 
-        let end = memchr2(b'\n', b'\r', piece);
-        let length = end.map_or(piece.len(), |end| end + 1);
-        line.extend_from_slice(&piece[..length]);
-        text.consume(length);
-        if end.is_some() {
-            return Ok(true);
+        let backslash = memchr(b'\\', piece);
+        let skipped = backslash.unwrap_or(piece.len());
+        for byte in &piece[skipped.saturating_sub(before.len())..skipped] {
+            before = [before[1], before[2], *byte];
         }
+        if backslash.is_some() {
+            text.consume(skipped + 1);
+            return Ok(Some(before));
+        }
+        text.consume(skipped);
     }
 }
 
@@ -99,11 +96,10 @@ mod tests {
             (r"a\tb \\server\share", Backslashes::Literal),
             (r"C:\temp\new", Backslashes::Paths),
         ] {
-            assert_eq!(
-                Backslashes::of(text.as_bytes()).unwrap(),
-                expected,
-                "{text}"
-            );
+            for piece_bytes in [1, 2, 100] {
+                let pieces = io::BufReader::with_capacity(piece_bytes, text.as_bytes());
+                assert_eq!(Backslashes::of(pieces).unwrap(), expected, "{text}");
+            }
         }
         assert_eq!(unescape(r"a\\n\\\n\x"), "a\\n\\\n\\x");
     }

@@ -5,10 +5,12 @@ use std::collections::HashMap;
 use std::fmt;
 
 use encoding_rs::Encoding;
-use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
+use memchr::memchr3;
+use serde::de::{Deserialize, Deserializer, Error as _, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
 use super::decode::{self, TextReader};
+use super::limits::{MAX_COLUMNS, MAX_ITEM_BYTES, MAX_KEYS_BYTES};
 use super::options::TextOptions;
 use super::rows::{Cell, OnRow, Row, RowFile};
 use super::target::{Affinity, TargetColumn};
@@ -35,8 +37,8 @@ impl<'a> JsonFile<'a> {
         let encoding = decode::named_or_unicode(input, options.encoding.as_deref())?;
         let (mut names, mut positions) = (Vec::new(), HashMap::new());
         progress.begin("reading", Unit::Bytes, input.bytes);
-        let mut infinite_texts = 0;
-        let nans = each_object(input, encoding, progress, &mut |_, object| {
+        let (mut infinite_texts, mut keys_bytes) = (0, 0);
+        let nans = each_object(input, encoding, progress, &mut |line, object| {
             for (name, value) in object.0 {
                 if matches!(value.get(), "1e999" | "-1e999")
                     && let Some(column) = TargetColumn::find(existing, &name)
@@ -44,10 +46,12 @@ impl<'a> JsonFile<'a> {
                 {
                     infinite_texts += 1;
                 }
-                positions.entry(name).or_insert_with_key(|name| {
-                    names.push(name.clone());
-                    names.len() - 1
-                });
+                if !positions.contains_key(name.as_ref()) {
+                    keys_bytes += name.len();
+                    check_keys(line, names.len() + 1, keys_bytes)?;
+                    positions.insert(name.to_string(), names.len());
+                    names.push(name.into_owned());
+                }
             }
             Ok(())
         })?;
@@ -99,7 +103,7 @@ impl RowFile for JsonFile<'_> {
                 .map_err(|error| wrong(line, error))?;
             let mut cells = vec![Cell::Null; self.names.len()];
             for ((name, value), text) in object.0.iter().zip(&texts) {
-                let place = self.positions.get(name).map(|at| &mut cells[*at]);
+                let place = self.positions.get(name.as_ref()).map(|at| &mut cells[*at]);
                 let Some(place @ Cell::Null) = place else {
                     return Err(wrong(line, format_args!("the key {name:?} appears twice")));
                 };
@@ -117,8 +121,22 @@ impl RowFile for JsonFile<'_> {
     }
 }
 
+/// Checks the different keys that the file has up to this line.
+fn check_keys(line: i64, count: usize, bytes: usize) -> Result<()> {
+    if count > MAX_COLUMNS {
+        let text = format!("the file has more than the limit of {MAX_COLUMNS} different keys");
+        return Err(wrong(line, text));
+    }
+    if bytes > MAX_KEYS_BYTES {
+        let limit = MAX_KEYS_BYTES >> 20;
+        let text = format!("the keys are larger than the limit of {limit} MiB");
+        return Err(wrong(line, text));
+    }
+    Ok(())
+}
+
 /// An object with its keys in the order of the file, and its values as they are written.
-struct Object<'t>(Vec<(String, &'t RawValue)>);
+struct Object<'t>(Vec<(Cow<'t, str>, &'t RawValue)>);
 
 impl<'de> Deserialize<'de> for Object<'de> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
@@ -132,8 +150,13 @@ impl<'de> Deserialize<'de> for Object<'de> {
 
             fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Object<'de>, A::Error> {
                 let mut pairs = Vec::new();
-                while let Some(pair) = map.next_entry()? {
-                    pairs.push(pair);
+                while let Some((key, value)) = map.next_entry::<&RawValue, _>()? {
+                    if pairs.len() == MAX_COLUMNS {
+                        return Err(A::Error::custom(format_args!(
+                            "the object has more than the limit of {MAX_COLUMNS} keys"
+                        )));
+                    }
+                    pairs.push((text(key.get()).map_err(A::Error::custom)?, value));
                 }
                 Ok(Object(pairs))
             }
@@ -151,6 +174,14 @@ struct Nesting {
 }
 
 impl Nesting {
+    /// The number of bytes at the start of a text that only continue the present string.
+    fn ordinary_bytes(&self, text: &str) -> usize {
+        if !self.is_in_string || self.is_escaped {
+            return 0;
+        }
+        memchr3(b'"', b'\\', b'\n', text.as_bytes()).unwrap_or(text.len())
+    }
+
     fn take(&mut self, char: char) {
         match char {
             _ if self.is_escaped => self.is_escaped = false,
@@ -182,8 +213,16 @@ fn each_object(
     };
     let (mut nesting, mut object) = (Nesting::default(), String::new());
     let (mut line, mut first, mut is_in_array) = (1, 1, false);
-    let read = TextReader::open(input, encoding)?.each_piece(progress, |text| {
-        for char in text.chars() {
+    let read = TextReader::open(input, encoding)?.each_piece(progress, |mut text| {
+        loop {
+            let (ordinary, rest) = text.split_at(nesting.ordinary_bytes(text));
+            append(&mut object, ordinary, first)?;
+
+            let mut chars = rest.chars();
+            let Some(char) = chars.next() else {
+                return Ok(());
+            };
+            text = chars.as_str();
             line += i64::from(char == '\n');
             match char {
                 _ if nesting.depth > 0 => {}
@@ -200,7 +239,7 @@ fn each_object(
             }
             if nesting.depth > 0 || char == '{' {
                 nesting.take(char);
-                object.push(char);
+                append(&mut object, char.encode_utf8(&mut [0; 4]), first)?;
             }
             // No string has a line break, so that is an error that need not wait for the end.
             if nesting.depth == 0 && !object.is_empty() || nesting.is_in_string && char == '\n' {
@@ -208,7 +247,6 @@ fn each_object(
                 object.clear();
             }
         }
-        Ok(())
     });
     let ended = read.and_then(|()| match object.as_str() {
         "" if is_in_array => Err(wrong(line, "the array has no end")),
@@ -217,6 +255,17 @@ fn each_object(
     });
     ended.context(input)?;
     Ok(nans)
+}
+
+/// Continues the object that begins in this line.
+fn append(object: &mut String, text: &str, line: i64) -> Result<()> {
+    if object.len() + text.len() > MAX_ITEM_BYTES {
+        let limit = MAX_ITEM_BYTES >> 20;
+        let text = format!("the object that begins here is larger than the limit of {limit} MiB");
+        return Err(wrong(line, text));
+    }
+    object.push_str(text);
+    Ok(())
 }
 
 /// Replaces the numbers that Python's `json` writes, but that are not JSON. They get the values
@@ -261,6 +310,7 @@ fn wrong(line: i64, reason: impl fmt::Display) -> Failure {
 /// The content of a string, or an array or object without white space. Numbers keep their digits.
 fn text(raw: &str) -> serde_json::Result<Cow<'_, str>> {
     Ok(match raw.as_bytes().first() {
+        Some(b'"') if !raw.contains('\\') => raw[1..raw.len() - 1].into(),
         Some(b'"') => serde_json::from_str::<String>(raw)?.into(),
         Some(b'{' | b'[') => {
             let mut nesting = Nesting::default();

@@ -5,10 +5,9 @@
 
 use memchr::{memchr2, memchr3};
 
+use super::limits::{MAX_FIELDS, MAX_RECORD_BYTES};
 use crate::cli::failure::{Failure, Result};
 
-/// A longer record comes from a missing quote.
-const MAX_RECORD_BYTES: usize = 64 << 20;
 /// A field with more memory is not used again. Otherwise each column would keep its longest value.
 const MAX_REUSED_BYTES: usize = 16 << 10;
 
@@ -164,7 +163,7 @@ impl Parser {
         let follows_return = std::mem::take(&mut self.after_return);
         if char == '\n' && follows_return {
             if self.state == State::Quoted {
-                self.field.text.push(char);
+                self.take(char)?;
             }
             return Ok(());
         }
@@ -184,11 +183,12 @@ impl Parser {
                 (self.state, self.field.is_quoted) = (State::Quoted, true);
                 self.quote_line = self.line;
             }
-            (_, char) if char == self.separator => self.end_field(),
+            (_, char) if char == self.separator => self.end_field()?,
             _ if is_end => self.end_record(each)?,
             (State::Quote | State::Closed, ' ') => {
                 self.state = State::Closed;
                 self.blanks += 1;
+                self.count(1)?;
             }
             (State::Quote | State::Closed, _) => {
                 self.restore_quotes()?;
@@ -218,12 +218,31 @@ impl Parser {
     }
 
     fn take_text(&mut self, text: &str) -> Result<()> {
-        self.bytes += text.len();
-        if self.bytes > MAX_RECORD_BYTES {
-            return Err(self.open_quote());
-        }
+        self.count(text.len())?;
         self.field.text.push_str(text);
         Ok(())
+    }
+
+    fn count(&mut self, bytes: usize) -> Result<()> {
+        self.bytes += bytes;
+        if self.bytes > MAX_RECORD_BYTES {
+            return Err(self.too_long());
+        }
+        Ok(())
+    }
+
+    fn too_long(&self) -> Failure {
+        let limit = format!("the limit of {} MiB", MAX_RECORD_BYTES >> 20);
+        Failure::damaged(if self.state == State::Quoted {
+            format!(
+                "line {}: the quote that begins here has no end within {limit}. --quotes off \
+                 reads quotes as text",
+                self.quote_line
+            )
+        } else {
+            let line = self.record.line;
+            format!("line {line}: the row is larger than {limit}. Nothing was imported")
+        })
     }
 
     /// Text follows the closing quote, as in `"Weird Al" Yankovic`. So the quotes are text, too.
@@ -248,7 +267,15 @@ impl Parser {
         Failure::damaged(text)
     }
 
-    fn end_field(&mut self) {
+    fn end_field(&mut self) -> Result<()> {
+        if self.record.fields.len() == MAX_FIELDS {
+            return Err(Failure::damaged(format!(
+                "line {}: the row has more than the limit of {MAX_FIELDS} values. Nothing was \
+                 imported",
+                self.record.line
+            )));
+        }
+
         let next = Field {
             text: self.spare_texts.pop().unwrap_or_default(),
             is_quoted: false,
@@ -257,10 +284,11 @@ impl Parser {
             .fields
             .push(std::mem::replace(&mut self.field, next));
         (self.state, self.blanks) = (State::Start, 0);
+        Ok(())
     }
 
     fn end_record(&mut self, each: &mut impl FnMut(&Record) -> Result<()>) -> Result<()> {
-        self.end_field();
+        self.end_field()?;
         self.bytes = 0;
         each(&self.record)?;
 

@@ -1,11 +1,14 @@
 //! SQL text, executed in a temporary database. There the dumps of every tool load, with their rows
 //! before the tables that they refer to, and with virtual tables.
 
-use std::io::BufRead as _;
+use std::fmt::Display;
+use std::io::Read;
 
-use dqlite_proto::sql::{Tokens, statements};
+use dqlite_proto::sql::{TokenKind, Tokens, statements};
+use memchr::{memchr, memchr_iter};
 
 use super::decode::{self, TextReader};
+use super::limits::MAX_ITEM_BYTES;
 use super::options::TextOptions;
 use crate::cli::failure::{Context as _, Failure, Result, sqlite_message};
 use crate::cli::progress::{Progress, Unit};
@@ -13,6 +16,8 @@ use crate::file::database::Database;
 use crate::file::input::Input;
 use crate::file::integrity::names_missing_definition;
 use crate::file::reader::Reader as _;
+
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// How far a dump has loaded.
 pub(crate) enum Loaded {
@@ -31,8 +36,8 @@ pub(super) fn load(
 ) -> Result<Loaded> {
     progress.begin("loading", Unit::Bytes, input.bytes);
     let mut lacks_definition = false;
-    let loaded = each_script(input, options, progress, |line, script| {
-        database.execute(script).map_err(|error| {
+    let loaded = each_statement(input, options, progress, |line, sql| {
+        database.execute(sql).map_err(|error| {
             let reason = sqlite_message(&error);
             lacks_definition = names_missing_definition(&reason);
             Failure::damaged(format!("{input}:{line}: {reason}"))
@@ -54,45 +59,115 @@ pub(super) fn load(
     Ok(Loaded::Whole)
 }
 
-/// Passes on the text in pieces that end with a statement, each with the number of its first line.
-pub(crate) fn each_script(
+/// Passes on each statement with the number of its first line.
+pub(crate) fn each_statement(
     input: &Input,
     options: &TextOptions,
     progress: &mut Progress,
-    mut run: impl FnMut(u64, &str) -> Result<()>,
+    run: impl FnMut(u64, &str) -> Result<()>,
 ) -> Result<()> {
     let encoding = decode::named_or_unicode(input, options.encoding.as_deref())?;
-    let mut lines = TextReader::open(input, encoding)?;
-    let mut text = Vec::new();
-    let (mut line, mut first) = (0_u64, 1);
+    let reader = TextReader::open(input, encoding)?;
+    let on_read = |bytes| progress.add(bytes as u64);
+    split(input, reader, MAX_ITEM_BYTES, on_read, run)
+}
+
+fn split(
+    name: &impl Display,
+    mut reader: impl Read,
+    max_bytes: usize,
+    mut on_read: impl FnMut(usize),
+    mut run: impl FnMut(u64, &str) -> Result<()>,
+) -> Result<()> {
+    let wrong = |line: u64, reason: &str| Failure::damaged(format!("{name}:{line}: {reason}"));
+
+    // The text that has not run yet, and the line where it begins.
+    let (mut text, mut line) = (Vec::new(), 1);
     loop {
-        let before = text.len();
-        let bytes = lines.read_until(b'\n', &mut text);
-        let bytes = bytes.map_err(decode::read_failure).context(input)?;
-        line += 1;
-
-        let added = text.get(before..).unwrap_or_default();
-        let may_end = added.trim_ascii_end().ends_with(b";");
-        if bytes > 0 && !may_end {
-            continue;
-        }
-        if text.contains(&0) {
-            return Err(Failure::damaged(format!(
-                "{input}:{first}: a NUL character"
-            )));
-        }
-        if bytes > 0 && !is_complete(&text) {
-            continue;
+        // Each round reads an incomplete statement from its start. So its text doubles in between,
+        // or else a quote without an end would take quadratic time.
+        let wanted = text.len().max(CHUNK_BYTES).min(max_bytes + 1 - text.len());
+        text.reserve_exact(wanted);
+        let read = reader.by_ref().take(wanted as u64).read_to_end(&mut text);
+        let read = read.map_err(decode::read_failure).context(name)?;
+        let is_end = read < wanted;
+        on_read(read);
+        if let Some(at) = memchr(0, &text) {
+            return Err(wrong(line + line_ends(&text[..at]), "a NUL character"));
         }
 
-        progress.add(text.len() as u64);
-        run(first, &String::from_utf8_lossy(&text))?;
-        if bytes == 0 {
-            return Ok(());
+        // One call for each statement: SQLite copies all the text that it is given.
+        let mut done = 0;
+        for statement in statements(&text).take_while(|it| it.terminated) {
+            line += line_ends(&text[done..statement.start]);
+            run(line, &String::from_utf8_lossy(statement.text))?;
+            line += line_ends(statement.text);
+            done = statement.end();
         }
-        text.clear();
-        first = line + 1;
+        text.drain(..done);
+        if !is_end && text.len() <= max_bytes {
+            continue;
+        }
+
+        let line_at = |at: usize| line + line_ends(&text[..at]);
+        let unfinished = Unfinished::of(&text);
+        return match unfinished {
+            _ if !is_end => {
+                let (at, what) = unfinished.unwrap_or(Unfinished::Comment(0)).describe();
+                let limit = max_bytes >> 20;
+                let reason = format!(
+                    "the {what} that begins here does not end within the limit of {limit} MiB"
+                );
+                Err(wrong(line_at(at), &reason))
+            }
+            None => Ok(()),
+            // The last statement needs no semicolon.
+            Some(Unfinished::Statement(at)) => {
+                run(line_at(at), &String::from_utf8_lossy(&text[at..]))
+            }
+            Some(open) => {
+                let (at, what) = open.describe();
+                let reason = format!("the {what} that begins here does not end");
+                Err(wrong(line_at(at), &reason))
+            }
+        };
     }
+}
+
+/// What a text ends in, with the offset where that begins.
+#[derive(Clone, Copy)]
+enum Unfinished {
+    Statement(usize),
+    Quote(usize),
+    Comment(usize),
+}
+
+impl Unfinished {
+    /// Examines a text without a complete statement. `None` if it has only blanks and comments.
+    fn of(text: &[u8]) -> Option<Self> {
+        let mut found = None;
+        for token in Tokens::new(text) {
+            match token.kind {
+                TokenKind::Comment if token.open => return Some(Self::Comment(token.start)),
+                _ if token.open => return Some(Self::Quote(token.start)),
+                TokenKind::Comment | TokenKind::Semicolon => {}
+                _ => found = found.or(Some(Self::Statement(token.start))),
+            }
+        }
+        found
+    }
+
+    const fn describe(self) -> (usize, &'static str) {
+        match self {
+            Self::Statement(at) => (at, "statement"),
+            Self::Quote(at) => (at, "quote"),
+            Self::Comment(at) => (at, "comment"),
+        }
+    }
+}
+
+fn line_ends(text: &[u8]) -> u64 {
+    memchr_iter(b'\n', text).count() as u64
 }
 
 /// The failure of a dump that lacks its COMMIT.
@@ -101,33 +176,50 @@ pub(crate) fn incomplete(input: &Input) -> Failure {
     Failure::damaged(format!("{input}: {text}"))
 }
 
-/// Returns true unless the text ends inside a statement or a comment.
-fn is_complete(text: &[u8]) -> bool {
-    statements(text).all(|statement| statement.terminated)
-        && Tokens::new(text).all(|token| !token.open)
-}
-
 #[cfg(test)]
 mod tests {
+    use std::io;
+
     use super::*;
+
+    fn pieces(reader: impl Read) -> Result<Vec<(u64, String)>> {
+        let mut pieces = Vec::new();
+        split(&"dump", reader, 1 << 20, drop, |line, sql| {
+            pieces.push((line, sql.to_owned()));
+            Ok(())
+        })?;
+        Ok(pieces)
+    }
 
     #[test]
     fn a_semicolon_ends_a_statement_only_outside_texts_comments_and_triggers() {
-        let trigger = "CREATE TRIGGER g AFTER INSERT ON t BEGIN SELECT CASE WHEN 1 THEN 2 END;\n";
-        for open in [
-            "SELECT 'a;\n",
-            "SELECT 1; /* a;\n",
-            "SELECT 1 -- a;\n",
-            trigger,
-        ] {
-            assert!(!is_complete(open.as_bytes()), "{open}");
+        let trigger =
+            "CREATE TRIGGER g AFTER INSERT ON t BEGIN SELECT CASE WHEN 1 THEN 2 END;\nEND;";
+        let text = format!("SELECT 'ü;\n'; /* a;\n*/ SELECT 1 -- a;\n;;\n{trigger} SELECT 2");
+        let expected = [
+            (1, "SELECT 'ü;\n';"),
+            (3, "SELECT 1 -- a;\n;"),
+            (5, trigger),
+            (6, "SELECT 2"),
+        ];
+        let expected = expected.map(|(line, sql)| (line, sql.to_owned()));
+
+        // The first read ends at each byte of the text in turn.
+        for cut in 0..=text.len() {
+            let padded = " ".repeat(CHUNK_BYTES - cut) + &text;
+            assert_eq!(pieces(padded.as_bytes()).unwrap(), expected, "{cut}");
         }
-        for whole in [
-            "SELECT 'a;\n';\n",
-            "SELECT 1; -- a;\n",
-            &format!("{trigger}END;\n"),
-        ] {
-            assert!(is_complete(whole.as_bytes()), "{whole}");
+    }
+
+    #[test]
+    fn text_without_an_end_is_refused_at_its_line() {
+        for (start, what) in [("SELECT\n'", "quote"), ("\n/*", "comment")] {
+            let error = pieces(format!("SELECT 1;{start};\n;").as_bytes()).unwrap_err();
+            let expected = format!("dump:2: the {what} that begins here does not end");
+            assert_eq!(error.message, expected);
+
+            let error = pieces(start.as_bytes().chain(io::repeat(b';'))).unwrap_err();
+            assert_eq!(error.message, expected + " within the limit of 1 MiB");
         }
     }
 }

@@ -1,5 +1,7 @@
 //! The table that the rows of a text file become.
 
+use std::collections::{HashMap, HashSet};
+
 use rusqlite::params_from_iter;
 use rusqlite::types::Value;
 
@@ -189,18 +191,21 @@ impl Loader<'_> {
 /// Names for all columns, each once.
 fn unique_names(header: &[String]) -> Vec<String> {
     let mut names: Vec<String> = Vec::new();
+    let mut taken = HashSet::new();
+    let mut last_numbers: HashMap<String, usize> = HashMap::new();
     for (at, name) in header.iter().enumerate() {
         let base = if name.is_empty() {
             format!("column{}", at + 1)
         } else {
             name.clone()
         };
-        let is_taken = |name: &str| names.iter().any(|other| other.eq_ignore_ascii_case(name));
-        let numbered = (2..).map(|number| format!("{base}_{number}"));
-        let name = std::iter::once(base.clone())
-            .chain(numbered)
-            .find(|name| !is_taken(name));
-        names.push(name.unwrap_or(base));
+        let number = last_numbers.entry(base.to_ascii_lowercase()).or_insert(1);
+        let mut name = base.clone();
+        while !taken.insert(name.to_ascii_lowercase()) {
+            *number += 1;
+            name = format!("{base}_{number}");
+        }
+        names.push(name);
     }
     names
 }
@@ -213,5 +218,11 @@ mod tests {
     fn columns_get_unique_names() {
         let header = ["id", "", "ID", "id_2"].map(str::to_owned);
         assert_eq!(unique_names(&header), ["id", "column2", "ID_2", "id_2_2"]);
+    }
+
+    #[test]
+    fn many_equal_names_are_numbered_in_one_pass() {
+        let names = unique_names(&vec!["a".to_owned(); 50_000]);
+        assert_eq!(names[49_999], "a_50000");
     }
 }
