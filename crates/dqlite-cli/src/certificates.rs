@@ -1,11 +1,11 @@
 //! A certificate authority for the nodes and clients of one cluster.
 
 use std::collections::BTreeSet;
-use std::fs::{self};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use dqlite_client::Address;
+use dqlite_client::internal::whole_file::{self, Limit};
 use dqlite_client::platform;
 use dqlite_client::tls::{Files, Identity, NewCredential};
 use rcgen::{
@@ -98,13 +98,17 @@ pub(crate) fn sign_credential(
     server_name: Option<&str>,
 ) -> Result<String> {
     let issuer = read_issuer(directory)?;
-    let authority = CertificateDer::from_pem_file(directory.join("ca.pem"))?;
+    let path = directory.join("ca.pem");
+    let pem = whole_file::read(&path, Limit::CERTIFICATES);
+    let pem = pem.context(format_args!("read {}", path.display()))?;
+    let authority = CertificateDer::from_pem_slice(&pem)?;
     Ok(credential.sign((&issuer, &authority), server_name)?)
 }
 
 fn read_issuer(directory: &Path) -> Result<Issuer<'static, KeyPair>> {
     let path = directory.join("ca.key");
-    let key = fs::read_to_string(&path).context(format_args!("read {}", path.display()))?;
+    let key = whole_file::read_text(&path, Limit::CERTIFICATES)
+        .context(format_args!("read {}", path.display()))?;
     let key = KeyPair::from_pem(&key).context("ca.key does not contain a private key")?;
     let signers = Identity::load(&Files::new(directory.join("ca.pem")))?;
     let subject = signers.signers().first().map(|signer| &signer.subject);

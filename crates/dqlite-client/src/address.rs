@@ -1,13 +1,14 @@
 //! Server addresses: `HOST:PORT`, or the path of a Unix socket.
 
+use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
-use std::{fmt, fs};
 
 use crate::error::{Error, Result};
 use crate::secrets::redacted;
+use crate::support::whole_file::{self, Limit};
 
 /// The port of an address that has none.
 pub const DEFAULT_PORT: u16 = 9001;
@@ -205,7 +206,7 @@ fn node_behind(socket: &Path) -> Option<Address> {
     }
 
     // This must work without the feature `yaml`. A node quotes only an address of IPv6.
-    let info = fs::read_to_string(socket.with_file_name("info.yaml")).ok()?;
+    let info = whole_file::read_text(socket.with_file_name("info.yaml"), Limit::SETTINGS).ok()?;
     let address = info.lines().find_map(|it| it.strip_prefix("Address:"))?;
     Address::parse(address.trim().trim_matches(['\'', '"'])).ok()
 }

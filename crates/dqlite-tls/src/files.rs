@@ -1,9 +1,11 @@
 //! Sources of certificates and keys.
 
 use std::fmt;
-use std::fs;
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
+
+use dqlite_proto::internal::bounded::Limit;
 
 use crate::TlsError;
 use crate::platform;
@@ -123,7 +125,9 @@ impl Source {
     /// Reads the data.
     pub(crate) fn read(&self) -> Result<Vec<u8>, TlsError> {
         match self {
-            Self::Path(path) => fs::read(path).map_err(|error| TlsError::file(path, &error)),
+            Self::Path(path) => File::open(path)
+                .and_then(|file| Limit::CERTIFICATES.read(file))
+                .map_err(|error| TlsError::file(path, &error)),
             Self::Pem(text) => Ok(text.clone()),
         }
     }

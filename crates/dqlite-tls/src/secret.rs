@@ -9,9 +9,10 @@
 //! HKDF-SHA256 (RFC 5869). The handshake is the same mutual TLS 1.3 as with certificate files.
 
 use std::fmt::{self, Write as _};
-use std::fs;
+use std::fs::File;
 use std::path::PathBuf;
 
+use dqlite_proto::internal::bounded::Limit;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose as Usage, IsCa, Issuer, KeyPair, KeyUsagePurpose, PKCS_ED25519,
@@ -160,8 +161,9 @@ impl SecretSource {
         match self {
             Self::Given(secret) => Ok(secret.clone()),
             Self::File(path) => {
-                let text =
-                    fs::read_to_string(path).map_err(|error| TlsError::file(path, &error))?;
+                let text = File::open(path)
+                    .and_then(|file| Limit::SETTINGS.read_text(file))
+                    .map_err(|error| TlsError::file(path, &error))?;
                 Secret::parse(&text)
                     .map_err(|error| TlsError::new(format!("{}: {error}", path.display())))
             }

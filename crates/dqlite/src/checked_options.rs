@@ -1,11 +1,11 @@
 //! The checked options of a node, in the form in which the supervisor uses them.
 
-use std::fs;
 use std::path::{Path, PathBuf, absolute};
 use std::process;
 use std::time::Duration;
 
 #[cfg(feature = "tls")]
+use dqlite_client::internal::whole_file::{self, Limit};
 use dqlite_client::tls::{Files, MinVersion, Secret, SecretSource, Tls, TlsError};
 use dqlite_client::{Address, Config};
 use dqlite_control::network::{TRUSTED_NETWORKS_VARIABLE, add_trusted_networks};
@@ -319,7 +319,7 @@ fn add_environment_secret(options: &mut Options, variable: impl Fn(&str) -> Opti
 
 /// Reads a field of the `info.yaml` in a data directory, as go-dqlite and our node write it.
 pub(crate) fn stored_field(data_dir: &Path, name: &str) -> Option<String> {
-    let text = fs::read_to_string(data_dir.join("info.yaml")).ok()?;
+    let text = whole_file::read_text(data_dir.join("info.yaml"), Limit::SETTINGS).ok()?;
     let rest = (text.lines()).find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
     let value = rest.split_whitespace().next()?;
     Some(value.trim_matches(['"', '\'']).to_owned())

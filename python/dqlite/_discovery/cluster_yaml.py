@@ -20,13 +20,14 @@ MAX_BYTES: Final = 1 << 20
 def read(path: Path) -> list[Entry]:
     """Return the nodes of the file, none if it does not exist; ClusterError if it is invalid."""
     try:
-        if path.stat().st_size > MAX_BYTES:
-            raise invalid(path, f"exceeds {MAX_BYTES} bytes")
-        content = path.read_bytes()
+        with path.open("rb") as file:
+            content = file.read(MAX_BYTES + 1)  # a pipe or a device reports no size
     except FileNotFoundError:
         return []
     except OSError as error:
         raise invalid(path, f"cannot be read: {error}") from error
+    if len(content) > MAX_BYTES:
+        raise invalid(path, f"exceeds {MAX_BYTES} bytes")
     try:
         entries = _native.parse_cluster_yaml(content)
     except ValueError as error:

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use dqlite_client::blocking::Admin;
+use dqlite_client::internal::whole_file::{self, Limit};
 use dqlite_client::{Address, Config, platform};
 use serde::{Deserialize, Serialize};
 
@@ -104,7 +105,7 @@ impl Revoked {
         };
 
         for path in [path_of(backup), path_of(&target)] {
-            let text = match fs::read(&path) {
+            let text = match whole_file::read(&path, Limit::LIST) {
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
                 read => read.context(path.display())?,
             };

@@ -9,6 +9,7 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use dqlite_client::blocking::Admin;
+use dqlite_client::internal::whole_file::{self, Limit};
 use dqlite_client::{Config, platform};
 use serde::{Deserialize, Serialize};
 
@@ -221,7 +222,7 @@ impl BackupSet {
 
     pub(crate) fn open(directory: &Path) -> Result<Self> {
         let path = directory.join(MANIFEST);
-        let text = fs::read(&path).map_err(Failure::from);
+        let text = whole_file::read(&path, Limit::LIST).map_err(Failure::from);
         let manifest = text.and_then(|text| Manifest::parse(&text));
         let manifest = manifest.context(path.display())?;
 

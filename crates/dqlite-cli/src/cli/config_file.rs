@@ -11,15 +11,13 @@
 //! ```
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{ErrorKind, Read as _};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use dqlite_client::internal::whole_file::{self, Limit};
 use serde::Deserialize;
 
 use super::failure::{Failure, Result};
-
-const MAX_BYTES: u64 = 64 << 10;
 
 /// The content of the file.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -79,15 +77,10 @@ impl ConfigFile {
         let wrong = |reason: &dyn std::fmt::Display| {
             Failure::usage(format!("{}: {reason}", path.display()))
         };
-        let mut text = String::new();
-        match File::open(path) {
+        let text = match whole_file::read_text(path, Limit::SETTINGS) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Self::default()),
-            file => file.and_then(|file| file.take(MAX_BYTES + 1).read_to_string(&mut text)),
-        }
-        .map_err(|error| wrong(&error))?;
-        if text.len() as u64 > MAX_BYTES {
-            return Err(wrong(&"a configuration has at most 64 KiB"));
-        }
+            read => read.map_err(|error| wrong(&error))?,
+        };
         toml::from_str(&text).map_err(|error| wrong(&error.to_string().trim_end()))
     }
 
@@ -145,6 +138,6 @@ mod tests {
             error.contains("line 2") && error.contains("colour"),
             "{error}"
         );
-        assert!(read(&"#".repeat(70_000)).is_err());
+        assert!(read(&"#".repeat((1 << 20) + 1)).is_err());
     }
 }

@@ -208,7 +208,10 @@ fn describe(error: &(dyn StdError + 'static)) -> String {
 fn io_reason(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "no space is left".to_owned(),
-        io::ErrorKind::FileTooLarge => "the size limit of files is reached (ulimit -f)".to_owned(),
+        // An input beyond its limit has this kind too, and its own text.
+        io::ErrorKind::FileTooLarge if error.get_ref().is_none() => {
+            "the size limit of files is reached (ulimit -f)".to_owned()
+        }
         _ => error.to_string(),
     }
 }

@@ -1,9 +1,10 @@
 //! Asks the admin listener of a node.
 
+use std::env;
 use std::time::Duration;
-use std::{env, fs};
 
 use dqlite_client::Address;
+use dqlite_client::internal::whole_file::{self, Limit};
 use dqlite_client::tls::{Secret, SecretSource, Tls, stream};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -131,7 +132,8 @@ fn token_of_environment() -> Result<Option<String>> {
         variable("DQLITE_ADMIN_TOKEN_FILE"),
     ) {
         (None, Some(file)) => {
-            let text = fs::read_to_string(&file).context(format_args!("read {file}"))?;
+            let text = whole_file::read_text(&file, Limit::SETTINGS)
+                .context(format_args!("read {file}"))?;
             Ok(Some(text.trim().to_owned()))
         }
         (token, _) => Ok(token),

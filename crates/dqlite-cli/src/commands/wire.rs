@@ -1,13 +1,15 @@
 //! `dqlite wire decode`: prints a capture of the wire protocol as text.
 
-use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
+use dqlite_client::internal::whole_file::{self, Limit};
 use dqlite_proto::capture_text::{Direction, Trace};
 
 use crate::cli::failure::{Context as _, Result};
+
+const CAPTURE_LIMIT: Limit = Limit::mebibytes(256);
 
 /// Tools for the wire protocol.
 #[derive(Debug, Subcommand)]
@@ -47,20 +49,16 @@ pub(crate) fn run(command: &Wire) -> Result<()> {
 }
 
 fn decode_capture(decode: &Decode) -> Result<()> {
-    let mut capture = Vec::new();
-    if decode.capture.as_os_str() == "-" {
-        io::stdin()
-            .lock()
-            .read_to_end(&mut capture)
-            .context("read the capture from stdin")?;
+    let capture = if decode.capture.as_os_str() == "-" {
+        let read = CAPTURE_LIMIT.read(io::stdin().lock());
+        read.context("read the capture from stdin")?
     } else {
-        File::open(&decode.capture)
-            .and_then(|mut file| file.read_to_end(&mut capture))
-            .context(format_args!(
-                "read the capture {}",
-                decode.capture.display()
-            ))?;
-    }
+        let read = whole_file::read(&decode.capture, CAPTURE_LIMIT);
+        read.context(format_args!(
+            "read the capture {}",
+            decode.capture.display()
+        ))?
+    };
     let direction = match decode.direction {
         CaptureDirection::Auto => Direction::guess(&capture),
         CaptureDirection::Requests => Direction::Requests,

@@ -5,6 +5,7 @@ use std::io::{BufReader, BufWriter, ErrorKind, Write as _};
 use std::path::Path;
 use std::{panic, thread};
 
+use dqlite_client::internal::whole_file::{self, Limit};
 use dqlite_client::platform;
 use lz4_flex::frame::FrameDecoder;
 use rusqlite::ffi;
@@ -161,7 +162,7 @@ fn state_of(database: &Database, progress: &mut Progress) -> Result<State> {
 /// Fails if the file has a checksum beside it, as backups do, and that is another one.
 fn verify_checksum(file: &Path, sha256: &str) -> Result<()> {
     let path = digest::path_of(file);
-    let text = match fs::read(&path) {
+    let text = match whole_file::read(&path, Limit::SETTINGS) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         read => read.context(path.display())?,
     };

@@ -1,12 +1,13 @@
 //! The configuration file: node options in TOML.
 
 use std::collections::HashMap;
-use std::fs;
 use std::ops::Range;
 use std::path::Path;
 
+use dqlite_client::internal::whole_file::{self, Limit};
 use dqlite_control::Options;
 use dqlite_control::options::{Complaint, find};
+use memchr::memchr_iter;
 use serde_json::Value;
 use toml::de::{DeTable, DeValue};
 
@@ -25,13 +26,15 @@ impl ConfigFile {
     /// Reads a file. The values are checked later, together with those of the command line.
     pub(super) fn read(path: &Path) -> Result<Self> {
         let name = path.display().to_string();
-        let text = fs::read_to_string(path).context(format_args!("read {name}"))?;
+        let text =
+            whole_file::read_text(path, Limit::SETTINGS).context(format_args!("read {name}"))?;
         Self::parse(name, &text)
     }
 
     fn parse(name: String, text: &str) -> Result<Self> {
+        let line_ends: Vec<usize> = memchr_iter(b'\n', text.as_bytes()).collect();
         let table = DeTable::parse(text).map_err(|error| {
-            let line = line(text, error.span());
+            let line = line(&line_ends, error.span());
             Failure::usage(format!("{name}:{line}: {}", error.message()))
         })?;
         let mut file = Self {
@@ -39,7 +42,7 @@ impl ConfigFile {
             ..Self::default()
         };
         for (key, value) in table.into_inner() {
-            let line = line(text, Some(key.span()));
+            let line = line(&line_ends, Some(key.span()));
             let key = key.into_inner().into_owned();
             file.lines.insert(key.clone(), line);
 
@@ -66,10 +69,9 @@ impl ConfigFile {
 }
 
 /// The number of the line in which a range begins.
-fn line(text: &str, range: Option<Range<usize>>) -> usize {
+fn line(line_ends: &[usize], range: Option<Range<usize>>) -> usize {
     let start = range.map_or(0, |range| range.start);
-    let before = text.as_bytes().iter().take(start);
-    1 + before.filter(|byte| **byte == b'\n').count()
+    1 + line_ends.partition_point(|end| *end < start)
 }
 
 /// The value of an option. A duration may be a text with a unit, such as `"5m"`.

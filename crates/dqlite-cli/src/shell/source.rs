@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use super::split::{self, Kind, Next};
 use crate::cli::failure::{Context as _, Failure, Result};
@@ -23,6 +24,8 @@ pub(crate) struct Source {
     position: Position,
     /// The size of the rest when it was found incomplete.
     incomplete: usize,
+    /// How long it took to find that.
+    look_time: Duration,
     is_end: bool,
 }
 
@@ -85,6 +88,7 @@ impl Source {
                 offset: 0,
             },
             incomplete: 0,
+            look_time: Duration::ZERO,
             is_end: false,
         }
     }
@@ -96,6 +100,7 @@ impl Source {
             // Each look reads the whole rest, so it is worth waiting until the rest has grown.
             let is_grown = rest.len() >= self.incomplete * 2 || !self.has_waiting_input();
             if self.is_end || is_grown {
+                let started = Instant::now();
                 match split::next(rest, self.is_end) {
                     Next::Piece { kind, start, end } => {
                         return self.take(kind, start, end).map(Some);
@@ -108,7 +113,10 @@ impl Source {
                         return Err(Failure::failed(text));
                     }
                     // At the end of the buffer, a comment may be incomplete, too.
-                    Next::Nothing | Next::More { .. } => self.incomplete = rest.len(),
+                    Next::Nothing | Next::More { .. } => {
+                        self.incomplete = rest.len();
+                        self.look_time = started.elapsed();
+                    }
                 }
             }
             self.read()?;
@@ -178,9 +186,10 @@ impl Source {
         Ok(())
     }
 
-    /// Returns true if a read would not wait.
+    /// Returns true if a read would not wait for longer than another look takes. A pipe is empty
+    /// for a moment after each read, and a look at each such moment would take quadratic time.
     fn has_waiting_input(&self) -> bool {
-        !matches!(self.reader, Reader::Stdin) || system::has_waiting_stdin()
+        !matches!(self.reader, Reader::Stdin) || system::has_waiting_stdin(self.look_time)
     }
 }
 

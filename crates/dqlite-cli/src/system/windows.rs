@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io;
 use std::os::windows::io::AsHandle as _;
 use std::path::Path;
+use std::time::Duration;
 
 pub(super) use tokio::signal::windows::{ctrl_break as terminations, ctrl_c as interrupts};
 
@@ -34,6 +35,6 @@ pub(crate) const fn is_in_memory(_directory: &Path) -> bool {
 }
 
 /// Returns false, because a read of stdin may always wait.
-pub(crate) const fn has_waiting_stdin() -> bool {
+pub(crate) const fn has_waiting_stdin(_timeout: Duration) -> bool {
     false
 }

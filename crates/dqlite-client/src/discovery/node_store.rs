@@ -60,7 +60,7 @@ impl NodeStore for InMemoryNodeStore {
 mod yaml {
     use std::fmt::Write as _;
     use std::fs::File;
-    use std::io::{Read, Write as _};
+    use std::io::Write as _;
     use std::path::{Path, PathBuf};
     use std::sync::atomic::{AtomicU64, Ordering};
     use std::sync::{Mutex, PoisonError};
@@ -72,8 +72,8 @@ mod yaml {
     use super::{NodeStore, has_voter};
     use crate::error::{Error, Result};
     use crate::platform;
+    use crate::support::whole_file::Limit;
 
-    const MAX_FILE_BYTES: u64 = 1 << 20;
     const MAX_MEMBERS: usize = 10_000;
 
     /// The number of files that this process has begun to write.
@@ -121,13 +121,7 @@ mod yaml {
                 .metadata()
                 .and_then(|data| data.modified())
                 .map_err(io)?;
-            let mut text = String::new();
-            file.take(MAX_FILE_BYTES + 1)
-                .read_to_string(&mut text)
-                .map_err(io)?;
-            if text.len() as u64 > MAX_FILE_BYTES {
-                return Err(self.wrong("is larger than 1 MiB"));
-            }
+            let text = Limit::SETTINGS.read_text(file).map_err(io)?;
             Ok((changed, parse(&text).map_err(|why| self.wrong(why))?))
         }
 

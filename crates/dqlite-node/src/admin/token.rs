@@ -1,11 +1,11 @@
 //! A token of the admin listener, from the options or from a file.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use dqlite_client::internal::whole_file::{self, Limit};
 use dqlite_control::options::MIN_TOKEN_BYTES;
 use parking_lot::Mutex;
 
@@ -74,7 +74,8 @@ impl Token {
 }
 
 pub(super) fn read(path: &Path) -> Result<String, String> {
-    let text = fs::read_to_string(path).map_err(|reason| format!("cannot be read: {reason}"))?;
+    let text = whole_file::read_text(path, Limit::SETTINGS)
+        .map_err(|reason| format!("cannot be read: {reason}"))?;
     let token = text.trim();
     if token.len() < MIN_TOKEN_BYTES || token.contains(char::is_control) {
         return Err(format!(

@@ -15,6 +15,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use dqlite_client::internal::whole_file::{self, Limit};
 use dqlite_client::node_store::{NodeStore as _, YamlFile};
 use dqlite_log::{SystemDirectory, names};
 use dqlite_proto::{NodeInfo, Role};
@@ -29,8 +30,6 @@ pub(crate) const CLUSTER_ID_FILE: &str = "cluster-id";
 pub(crate) const CONSOLE_KEY_FILE: &str = "console.key";
 /// libdqlite silently cuts longer paths when it appends file names.
 const MAX_PATH_BYTES: usize = 894;
-/// Much more than any list of members needs.
-const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// A locked data directory.
 #[derive(Debug)]
@@ -342,17 +341,14 @@ impl DataDir {
 
     fn text(&self, name: &str) -> Result<Option<String>, HostError> {
         let path = self.path.join(name);
-        match fs::metadata(&path) {
-            Err(reason) if reason.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(reason) => return Err(HostError::data_dir(&path, &reason)),
-            Ok(found) if found.len() > MAX_FILE_BYTES => {
-                return Err(self.damaged(name, "larger than 1 MiB"));
+        match whole_file::read_text(&path, Limit::SETTINGS) {
+            Ok(text) => Ok(Some(text)),
+            Err(reason) if reason.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(reason) if reason.kind() == io::ErrorKind::FileTooLarge => {
+                Err(self.damaged(name, &reason.to_string()))
             }
-            Ok(_) => {}
+            Err(reason) => Err(HostError::data_dir(&path, &reason)),
         }
-        fs::read_to_string(&path)
-            .map(Some)
-            .map_err(|reason| HostError::data_dir(&path, &reason))
     }
 
     fn damaged(&self, name: &str, reason: &str) -> HostError {

@@ -11,6 +11,7 @@
 use std::path::Path;
 use std::{fs, io};
 
+use dqlite_client::internal::whole_file::{self, Limit};
 use dqlite_log::SystemDirectory;
 use dqlite_log::names::is_of_raft;
 
@@ -41,7 +42,7 @@ pub(crate) fn move_aside(directory: &Path) -> io::Result<()> {
 }
 
 fn cluster(directory: &Path) -> Option<ClusterId> {
-    let text = fs::read_to_string(directory.join(CLUSTER_ID_FILE)).ok()?;
+    let text = whole_file::read_text(directory.join(CLUSTER_ID_FILE), Limit::SETTINGS).ok()?;
     ClusterId::parse(text.split(' ').next()?)
 }
 

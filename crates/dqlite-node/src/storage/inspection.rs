@@ -7,6 +7,7 @@ use std::os::unix::fs::{MetadataExt as _, chown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use dqlite_client::internal::whole_file::{self, Limit};
 use dqlite_client::node_store::parse_yaml;
 use dqlite_log::{Damage, Directory, EntryKind, Loaded, SystemDirectory, names, snapshot};
 use dqlite_store::CheckPosition;
@@ -23,7 +24,6 @@ use crate::storage::{aside, damaged_data};
 
 /// Raft prepares three segments of 8 MiB.
 const SEGMENTS_BYTES: u64 = 24 << 20;
-const MAX_FILE_BYTES: u64 = 1 << 20;
 const CHECKED_PAGES: u32 = 4096;
 /// The number of damaged blocks that are listed for each database.
 const MAX_LISTED_PAGES: usize = 20;
@@ -419,13 +419,12 @@ fn size(path: &Path) -> io::Result<u64> {
 }
 
 fn text(path: &Path) -> io::Result<Option<String>> {
-    match fs::metadata(path) {
+    match whole_file::read(path, Limit::SETTINGS) {
+        Ok(text) => Ok(Some(String::from_utf8_lossy(&text).into_owned())),
         Err(reason) if reason.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(reason) => Err(reason),
-        Ok(found) if found.len() > MAX_FILE_BYTES => {
-            let text = format!("{} is larger than 1 MiB", path.display());
-            Err(io::Error::other(text))
+        Err(reason) if reason.kind() == io::ErrorKind::FileTooLarge => {
+            Err(io::Error::other(format!("{} is {reason}", path.display())))
         }
-        Ok(_) => Ok(Some(String::from_utf8_lossy(&fs::read(path)?).into_owned())),
+        Err(reason) => Err(reason),
     }
 }

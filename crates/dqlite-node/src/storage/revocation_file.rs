@@ -3,8 +3,10 @@
 //! A member that starts alone cannot tell which entries of its log are committed. It serves local
 //! reads from its snapshot, which may be older than a revocation that the member has enforced.
 
+use std::io;
 use std::path::Path;
-use std::{fs, io};
+
+use dqlite_client::internal::whole_file::{self, Limit};
 
 use super::data_dir::DataDir;
 use crate::revocation_list::RevocationList;
@@ -13,7 +15,7 @@ const FILE: &str = "revoked";
 
 /// A missing file has an empty list.
 pub(crate) fn read(directory: &Path) -> io::Result<RevocationList> {
-    match fs::read(directory.join(FILE)) {
+    match whole_file::read(directory.join(FILE), Limit::LIST) {
         Ok(text) => Ok(serde_json::from_slice(&text)?),
         Err(reason) if reason.kind() == io::ErrorKind::NotFound => Ok(RevocationList::default()),
         Err(reason) => Err(reason),

@@ -1,11 +1,11 @@
 //! The supervised node under one set of settings.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
 use std::thread;
 
+use dqlite_client::internal::whole_file::{self, Limit};
 use dqlite_control::{App, FromSupervisor, Options, Stage, ToNodeProcess};
 use serde_json::Value;
 
@@ -185,7 +185,7 @@ impl NodeRun {
 
 fn secret_in(options: &Options) -> Option<String> {
     let text = match options.get("secret_file") {
-        Some(file) => fs::read_to_string(Path::new(file.as_str()?)).ok()?,
+        Some(file) => whole_file::read_text(Path::new(file.as_str()?), Limit::SETTINGS).ok()?,
         None => options.get("secret")?.as_str()?.to_owned(),
     };
     Some(text.trim().to_owned())

@@ -2,11 +2,12 @@
 //! or from ECS without a token.
 
 use std::error::Error;
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fmt, fs};
 
 use async_trait::async_trait;
+use dqlite_client::internal::whole_file::{self, Limit};
 use hyper::Request;
 use hyper::header::AUTHORIZATION;
 use object_store::CredentialProvider;
@@ -66,7 +67,8 @@ impl Container {
             Authorization::Token(token) => request = request.header(AUTHORIZATION, token),
             // Kubernetes replaces the file before its token expires.
             Authorization::TokenFile(path) => {
-                let token = fs::read_to_string(path).map_err(|error| format!("{path}: {error}"))?;
+                let token = whole_file::read_text(path, Limit::SETTINGS)
+                    .map_err(|error| format!("{path}: {error}"))?;
                 request = request.header(AUTHORIZATION, token.trim());
             }
         }

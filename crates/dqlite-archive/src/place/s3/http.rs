@@ -6,11 +6,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
+use dqlite_client::internal::whole_file::{self, Limit};
 use dqlite_tls::{Files, Source};
 use http_body_util::BodyExt as _;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header::{CONTENT_LENGTH, HOST};
-use hyper::{Response, StatusCode, Uri};
+use hyper::{Method, Response, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use object_store::ClientOptions;
 use object_store::client::{
@@ -33,6 +34,9 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 const MIN_BYTES_PER_SECOND: u64 = 64 << 10;
 /// S3 closes idle connections after 20 s.
 const MAX_IDLE_TIME: Duration = Duration::from_secs(15);
+/// Each answer but a file of the archive, whose list of pages grows with the data. The longest
+/// one is a part of a listing, with 1,000 names.
+const MAX_ANSWER_BYTES: usize = 16 << 20;
 
 type Failure = Box<dyn Error + Send + Sync>;
 type Connection = SendRequest<HttpRequestBody>;
@@ -52,17 +56,22 @@ pub(super) enum Demand {
 /// The client of one bucket, so all its connections lead to the same server.
 #[derive(Debug, Default)]
 struct Client {
+    /// False for a server of credentials.
+    has_files: bool,
     idle: Mutex<Vec<(Connection, Instant)>>,
     tls: OnceLock<Arc<rustls::ClientConfig>>,
 }
 
 impl HttpConnector for Connector {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(client())
+        Ok(HttpClient::new(Client {
+            has_files: true,
+            ..Client::default()
+        }))
     }
 }
 
-/// A client for one server.
+/// A client for one server of credentials.
 pub(super) fn client() -> HttpClient {
     HttpClient::new(Client::default())
 }
@@ -82,6 +91,7 @@ impl HttpService for Client {
 impl Client {
     async fn exchange(&self, mut request: HttpRequest) -> Result<HttpResponse, Failure> {
         let uri = request.uri().clone();
+        let is_download = request.method() == Method::GET && !is_listing(&uri);
         let mut connection = match self.take_idle() {
             Some(connection) => connection,
             None => within(SILENCE_TIMEOUT, self.open(&uri)).await??,
@@ -99,8 +109,17 @@ impl Client {
         within(SILENCE_TIMEOUT, connection.ready()).await??;
         let response = within(limit, connection.send_request(request)).await??;
         let ((head, mut incoming), mut body) = (response.into_parts(), Vec::new());
+        // A file has a length, at which hyper ends it.
+        let is_file = self.has_files
+            && head.status.is_success()
+            && head.headers.contains_key(CONTENT_LENGTH)
+            && is_download;
         while let Some(frame) = within(SILENCE_TIMEOUT, incoming.frame()).await? {
             body.extend_from_slice(&frame?.into_data().unwrap_or_default());
+            if !is_file && body.len() > MAX_ANSWER_BYTES {
+                let limit = MAX_ANSWER_BYTES >> 20;
+                return Err(format!("the answer is larger than the limit of {limit} MiB").into());
+            }
         }
         // A server that refuses an upload may not have read it.
         if bytes == 0 || head.status.is_success() {
@@ -180,9 +199,8 @@ async fn handshake(
 fn tls_config() -> Result<rustls::ClientConfig, Failure> {
     let named = std::env::var_os("AWS_CA_BUNDLE").map(|path| Ok(Source::Path(path.into())));
     let pem = match named.unwrap_or_else(|| Files::system().map(|files| files.ca))? {
-        Source::Path(path) => {
-            std::fs::read(&path).map_err(|error| format!("{}: {error}", path.display()))?
-        }
+        Source::Path(path) => whole_file::read(&path, Limit::CERTIFICATES)
+            .map_err(|error| format!("{}: {error}", path.display()))?,
         Source::Pem(pem) => pem,
     };
     let mut roots = rustls::RootCertStore::empty();

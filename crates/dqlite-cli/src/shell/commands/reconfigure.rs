@@ -1,11 +1,11 @@
 //! `.reconfigure`: go-dqlite's command after the loss of a majority, done by `dqlite recover`.
 
-use std::fs;
 use std::path::Path;
 use std::process::Stdio;
 
 use dqlite_client::NodeInfo;
 use dqlite_client::info_yaml::StoredIdentity;
+use dqlite_client::internal::whole_file::{self, Limit};
 use dqlite_client::node_store::{NodeStore as _, YamlFile};
 use dqlite_control::address::canonical;
 
@@ -53,7 +53,8 @@ pub(super) fn run(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
 fn members(directory: &Path, store: &Path) -> Result<(String, Vec<NodeInfo>)> {
     let path = directory.join("info.yaml");
     let wrong = |text: String| Failure::usage(text);
-    let text = fs::read_to_string(&path).context(format_args!("read {}", path.display()))?;
+    let text = whole_file::read_text(&path, Limit::SETTINGS)
+        .context(format_args!("read {}", path.display()))?;
     let own = StoredIdentity::parse(&text)
         .map_err(|reason| wrong(format!("{}: {reason}", path.display())))?;
     if !store.exists() {

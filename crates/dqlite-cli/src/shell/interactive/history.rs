@@ -1,7 +1,7 @@
 //! The history of the interactive shell: a file that only its user can read.
 
-use std::env;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::{env, fs};
 
 use dqlite_client::platform;
 
@@ -9,6 +9,7 @@ use super::SqlEditor;
 use crate::system::HOME;
 
 pub(super) const MAX_ENTRIES: usize = 10_000;
+const MAX_FILE_BYTES: u64 = 64 << 20;
 
 /// The file of the history; `None` if there is none.
 pub(super) struct File(Option<PathBuf>);
@@ -16,7 +17,7 @@ pub(super) struct File(Option<PathBuf>);
 impl File {
     /// Loads earlier inputs. Without a usable file, the history lasts as long as the shell.
     pub(super) fn open(editor: &mut SqlEditor) -> Self {
-        let usable = path().filter(|path| {
+        let usable = path().filter(|path| is_loadable(path)).filter(|path| {
             let folder = path.parent().map(platform::create_private_directory);
             let file = platform::private_file()
                 .append(true)
@@ -41,6 +42,19 @@ impl File {
         if let (Some(path), true) = (&self.0, is_new) {
             let _ = editor.append_history(path);
         }
+    }
+}
+
+/// The editor reads the file whole, also when it appends. A pipe or a device might never end.
+fn is_loadable(path: &Path) -> bool {
+    match fs::metadata(path) {
+        Ok(file) if file.len() > MAX_FILE_BYTES => {
+            let (name, limit) = (path.display(), MAX_FILE_BYTES >> 20);
+            eprintln!("the history {name} is not used: larger than the limit of {limit} MiB");
+            false
+        }
+        Ok(file) => file.is_file(),
+        Err(_) => true,
     }
 }
 

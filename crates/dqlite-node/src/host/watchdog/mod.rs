@@ -16,6 +16,7 @@ use std::sync::{Arc, Once, mpsc};
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
+use dqlite_client::internal::whole_file::{self, Limit};
 use dqlite_control::State;
 
 use self::restarts::Uptime;
@@ -148,7 +149,7 @@ fn record_restart(node: &NodeContext) -> bool {
         &read("/proc/sys/kernel/random/boot_id"),
         &read("/proc/uptime"),
     );
-    let history = fs::read_to_string(&file).unwrap_or_default();
+    let history = whole_file::read_text(&file, Limit::SETTINGS).unwrap_or_default();
     let lines = uptime.and_then(|now| restarts::noted(&history, &now));
     lines.is_some_and(|lines| fs::write(&file, lines).is_ok())
 }

@@ -12,6 +12,7 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
+use dqlite_client::internal::whole_file::{self, Limit};
 use parking_lot::Mutex;
 
 use crate::storage::data_dir::write_unsynced;
@@ -36,7 +37,7 @@ impl LastBackups {
     /// A missing or damaged file has no times.
     pub(in crate::replica) fn read(directory: &Path) -> Self {
         let path = directory.join("last-backups");
-        let text = fs::read(&path).unwrap_or_default();
+        let text = whole_file::read(&path, Limit::LIST).unwrap_or_default();
         Self {
             times: Mutex::new(serde_json::from_slice(&text).unwrap_or_default()),
             file: Mutex::new(TimesFile { path, room: 0 }),

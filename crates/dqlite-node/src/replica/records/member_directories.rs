@@ -5,9 +5,9 @@
 //! a program replaces the member, with a warning.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::{Path, PathBuf};
 
+use dqlite_client::internal::whole_file::{self, Limit};
 use parking_lot::Mutex;
 use serde_json::Value;
 
@@ -25,7 +25,7 @@ impl MemberDirectories {
     /// A missing or damaged file has no paths.
     pub(in crate::replica) fn read(directory: &Path, own_id: u64) -> Self {
         let file = directory.join("member-directories");
-        let text = fs::read(&file).unwrap_or_default();
+        let text = whole_file::read(&file, Limit::SETTINGS).unwrap_or_default();
         let mut known: Directories = serde_json::from_slice(&text).unwrap_or_default();
         known.insert(own_id, directory.display().to_string());
 

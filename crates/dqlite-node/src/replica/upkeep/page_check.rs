@@ -9,6 +9,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use dqlite_client::internal::whole_file::{self, Limit};
 use dqlite_store::{CheckPosition, Store};
 
 use crate::replica::repairs::DamagedDatabases;
@@ -61,7 +62,7 @@ impl PageCheck {
     /// A missing or damaged file lets the check begin with the first page.
     pub(super) fn resume(directory: &Path) -> Self {
         let file = directory.join("check-position");
-        let text = fs::read(&file).unwrap_or_default();
+        let text = whole_file::read(&file, Limit::SETTINGS).unwrap_or_default();
         let (place, former_places) = serde_json::from_slice(&text).unwrap_or_default();
         let position = position(place);
 
