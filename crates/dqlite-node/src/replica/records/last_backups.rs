@@ -7,7 +7,7 @@
 //! the JSON object. If a name is there twice, readers take the last time.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
@@ -98,6 +98,8 @@ fn append(path: &Path, database: &str, time: u64) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]
