@@ -76,12 +76,20 @@ def _statements_of_shell(file: Path) -> Generator[str]:
     with subprocess.Popen(  # noqa: S603 - our own executable
         [executable(), "dump-file", file], stdin=subprocess.DEVNULL, stdout=pipe, stderr=pipe
     ) as process:
-        sql = ""
+        sql, is_in_text = "", False
         for line in process.stdout or ():
             sql += line.decode()
-            if line.endswith(b";\n") and sqlite3.complete_statement(sql):
+
+            # A test after each line of a long text would take quadratic time.
+            is_in_text = is_in_text and b"'" not in line.replace(b"''", b"")
+            if is_in_text or not line.endswith(b";\n"):
+                continue
+            if sqlite3.complete_statement(sql):
                 yield sql.removesuffix("\n")
                 sql = ""
+            elif sql.startswith("INSERT "):
+                last = _native.tokens(sql)[-1]
+                is_in_text = last.startswith("'") and last.endswith("\n")
         reason = process.communicate()[1].decode(errors="replace").removeprefix("dqlite: ")
     if process.returncode:
         raise exceptions.NotSupportedError(reason.strip() or "the dump was interrupted")

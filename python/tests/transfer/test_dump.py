@@ -151,3 +151,16 @@ def test_script_error_names_line_and_statement(url):
             conn.executescript(script)
         assert "line 3 of the script, statement 1: INSERT INTO t VALUES (1, 2)" in str(caught.value)
         assert (caught.value.line, caught.value.index) == (3, 1)
+
+
+def test_text_of_many_lines_with_semicolons_is_dumped_in_one_pass(url):
+    # A test for the end of the statement after each line would read 350 GB.
+    text = "it's;\n" * 320_000
+    with dqlite.connect(url) as conn:
+        conn.execute("CREATE TABLE t (a, b, parent REFERENCES t, id INTEGER PRIMARY KEY)")
+        conn.execute("INSERT INTO t VALUES (?, 'x;' || char(10), NULL, 1)", text)
+        statements = list(conn.iterdump())
+    with closing(sqlite3.connect(":memory:", isolation_level=None)) as copy:
+        for sql in statements:
+            copy.execute(sql)
+        assert copy.execute("SELECT a, b FROM t").fetchall() == [(text, "x;\n")]
