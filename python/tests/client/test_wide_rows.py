@@ -29,6 +29,6 @@ def test_dict_of_a_row_reads_each_name_once(kind):
 @pytest.mark.parametrize(("kind", "exact"), [(dqlite.Record, 1), (Row, 0)])
 def test_names_mean_the_same_in_narrow_and_wide_rows(kind, exact, filler):
     made = row_of(kind, ["Id", "id", "id", "É", *(f"c{n}" for n in range(filler))])
-    for row in (made, pickle.loads(pickle.dumps(made))):  # noqa: S301 - our own pickle
+    for row in (made, pickle.loads(pickle.dumps(made))):
         assert (row["Id"], row["id"], row["ID"], row["É"]) == (0, exact, 0, 3)
         assert row.get("é", "missing") == "missing"
