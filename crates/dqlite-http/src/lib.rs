@@ -89,6 +89,7 @@ pub use port::access::{Access, is_own_host};
 pub use port::console::CREDENTIAL_HEADER;
 pub use port::listener::Listener;
 pub use port::response::ReplyBody;
+pub use port::routes::percent_decode;
 pub use relay::refuse_link;
 pub use service::Service;
 pub use session::{Execution, Mode, Prepared, Session, State};

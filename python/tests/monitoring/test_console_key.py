@@ -20,7 +20,7 @@ from dqlite.testing import free_addresses
 pytestmark = pytest.mark.cluster
 
 TOKEN = "correct horse battery"
-OPEN_PATHS = ["", "query", "livez", "readyz", "leader", "status", "metrics", "events"]
+OPEN_PATHS = ["", "query", "livez", "readyz", "leader", "status", "metrics", "events", "databases"]
 
 
 class Listener:

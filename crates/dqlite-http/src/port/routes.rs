@@ -257,7 +257,8 @@ fn unknown_encoding(headers: &HeaderMap) -> Option<Refusal> {
     })
 }
 
-pub(super) fn percent_decode(text: &str) -> Option<String> {
+/// Decodes a part of a URL. Returns `None` for a wrong escape, and for bytes that are not UTF-8.
+pub fn percent_decode(text: &str) -> Option<String> {
     let (mut decoded, mut bytes) = (Vec::new(), text.bytes());
     while let Some(byte) = bytes.next() {
         if byte == b'%' {

@@ -1,4 +1,5 @@
 //! The databases in the status document: the first ones by name, and those with the oldest backups.
+//! The console finds the others by a search.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -74,7 +75,38 @@ impl Databases {
     }
 }
 
+/// The page `/databases`: the first ones whose names contain the text, in any case. PURE.
+pub(super) fn search(mut databases: Vec<(String, u64)>, text: &str) -> Value {
+    databases.retain(|(name, _)| is_visible(name.as_bytes()));
+    let total = databases.len();
+
+    let lowercase = text.to_lowercase();
+    databases.retain(|(name, _)| name.to_lowercase().contains(&lowercase));
+    // The console asks this way whether `app` exists, and 256 names may come before it.
+    databases.sort_by_key(|(name, _)| name != text);
+
+    let describe = |(name, bytes): &(String, u64)| json!({ "name": name, "size_bytes": bytes });
+    let listed: Value = databases.iter().take(MAX_NAMES).map(describe).collect();
+    json!({ "databases": listed, "found": databases.len(), "total": total })
+}
+
 /// Returns false for the databases that no client can open.
 pub(super) fn is_visible(name: &[u8]) -> bool {
     !is_draft(name) && name != INTERNAL_DATABASE.as_bytes()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn search_lists_the_exact_name_before_all_others() {
+        let names = (0..300).map(|number| format!("{number}-App"));
+        let names = names.chain(["app", "shop", INTERNAL_DATABASE].map(str::to_owned));
+        let page = search(names.map(|name| (name, 4096)).collect(), "app");
+
+        assert_eq!(page["databases"][0]["name"], "app");
+        assert_eq!(page["databases"].as_array().unwrap().len(), MAX_NAMES);
+        assert_eq!([&page["found"], &page["total"]], [301, 302]);
+    }
 }

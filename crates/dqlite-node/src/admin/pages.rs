@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use dqlite_control::State;
 use dqlite_health::describe_session;
+use dqlite_http::percent_decode;
 use dqlite_proto::{NodeInfo, Role};
 use http_body_util::Full;
 use hyper::body::Bytes;
@@ -15,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::activity::{Activity, Sight};
 use super::observations::Observations;
-use super::{console, metrics};
+use super::{console, databases, metrics};
 use crate::config::runtime::RuntimeOptions;
 use crate::membership::{TIMEOUTS_OF_ELECTION, roles};
 use crate::server::status_document;
@@ -27,7 +28,7 @@ const MAX_SESSIONS: usize = 50;
 
 /// The loop of the node sends a sign of life every second. After this time it hangs.
 const MAX_SILENCE: Duration = Duration::from_secs(30);
-const PATHS: &str = "/ /query /livez /readyz /leader /status /metrics /events /activity\n";
+const PATHS: &str = "/ /query /livez /readyz /leader /status /metrics /events /activity /databases\n";
 
 pub(super) type Page = Response<Full<Bytes>>;
 
@@ -65,6 +66,7 @@ impl Pages {
     /// Returns the page at a path.
     pub(super) fn get(&self, path: &str, query: Option<&str>, sight: Sight) -> Page {
         let has = |name: &str| query.is_some_and(|query| query.split('&').any(|one| one == name));
+        let value_of = |prefix: &str| query?.split('&').find_map(|one| one.strip_prefix(prefix));
         match path {
             "/" => html(&console::CLUSTER),
             "/query" => html(&console::QUERY),
@@ -73,13 +75,13 @@ impl Pages {
             "/leader" => self.leader(),
             "/status" => json(&self.status(sight)),
             "/activity" => json(&self.activity.document(sight)),
+            "/databases" => self.databases(value_of("search=").unwrap_or_default()),
             "/metrics" => {
                 let kind = "text/plain; version=0.0.4; charset=utf-8";
                 with_type(metrics::render(&self.document()), kind, None)
             }
             "/events" => {
-                let mut values = query.into_iter().flat_map(|query| query.split('&'));
-                let after = values.find_map(|value| value.strip_prefix("after=")?.parse().ok());
+                let after = value_of("after=").and_then(|number| number.parse().ok());
                 json(&self.state.events_after(after.unwrap_or(0)))
             }
             _ => text(
@@ -102,6 +104,18 @@ impl Pages {
             "shows_data": sight == Sight::Data,
         });
         document
+    }
+
+    /// The databases whose names contain a percent-encoded text.
+    fn databases(&self, search: &str) -> Page {
+        let Some(search) = percent_decode(search) else {
+            let reason = "search must be percent-encoded UTF-8\n";
+            return text(StatusCode::BAD_REQUEST, reason);
+        };
+
+        let replica = self.observations.replica();
+        let all = replica.map(|it| it.store.stored_sizes());
+        json(&databases::search(all.unwrap_or_default(), &search))
     }
 
     /// Fails if a restart would help.
