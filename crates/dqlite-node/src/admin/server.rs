@@ -260,8 +260,15 @@ impl Server {
         };
         // Clients send the token when they are asked for it, so never where it is not accepted.
         if refusal == Refusal::Token {
-            let ask = HeaderValue::from_static("Basic realm=\"dqlite\"");
-            page.headers_mut().insert(WWW_AUTHENTICATE, ask);
+            // For Basic, a browser would open a dialog and hold the console's request back. The
+            // page could not tell a changed token from a node that hangs.
+            let challenge = if request.headers().contains_key("x-requested-with") {
+                "Bearer realm=\"dqlite\""
+            } else {
+                "Basic realm=\"dqlite\""
+            };
+            let challenge = HeaderValue::from_static(challenge);
+            page.headers_mut().insert(WWW_AUTHENTICATE, challenge);
         }
         Some(page)
     }

@@ -44,6 +44,8 @@ pub(crate) struct Security {
 struct ActiveTls {
     tls: Tls,
     admins: AdminNames,
+    /// The certificates that are made from a secret never expire.
+    is_from_secret: bool,
     /// When the current certificates were read, in milliseconds since 1970.
     loaded_ms: AtomicU64,
 }
@@ -72,6 +74,7 @@ impl Security {
         let active = Arc::new(ActiveTls {
             tls,
             admins,
+            is_from_secret: config.secret.is_some() || config.secret_file.is_some(),
             loaded_ms: AtomicU64::new(unix_ms()),
         });
         Ok(Self {
@@ -155,6 +158,7 @@ impl Security {
             "not_before": facts.not_before,
             "not_after": facts.not_after,
             "ca_not_after": ca.min(),
+            "from_secret": own.is_from_secret,
             "loaded_ms": own.loaded_ms.load(Ordering::Relaxed),
         })
     }

@@ -18,6 +18,8 @@ use crate::status::sessions::PROBE_DATABASE;
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_STATEMENTS: usize = 20;
+/// The console's only statement that has no room for the reserved prefix. It takes no lock.
+const CONSOLE_BEGIN: &str = "BEGIN TRANSACTION READONLY";
 
 type MemberActivity = Result<(Vec<SessionInfo>, Vec<StatementInfo>), PeerError>;
 
@@ -103,5 +105,7 @@ fn describe(mut answers: Vec<(MemberActivity, String)>) -> Value {
 /// Returns true for a statement of jobs, leases, the feed or the console. Their tables have a
 /// reserved prefix.
 fn is_own(totals: &StatementInfo) -> bool {
-    totals.statement.contains("_dqlite_") || totals.database == PROBE_DATABASE
+    totals.statement.contains("_dqlite_")
+        || totals.statement == CONSOLE_BEGIN
+        || totals.database == PROBE_DATABASE
 }
