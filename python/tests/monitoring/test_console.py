@@ -7,10 +7,12 @@ import json
 import os
 import re
 import secrets
+import signal
 import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -122,6 +124,7 @@ def test_page_shows_the_cluster(browser: Any, tmp_path: Path) -> None:
             lambda: len(re.findall(statistics, text(".member"))) == 3, "statistics of the members"
         )
         eventually(lambda: HOSTILE in text("#databases"), "database")
+        assert text(".rate h2").count("on this node") == 4
         assert not browser.find_elements(By.CSS_SELECTOR, "img")
 
         for width, scheme in [(1280, "light"), (1280, "dark"), (360, "light"), (360, "dark")]:
@@ -142,7 +145,11 @@ def test_page_shows_the_cluster(browser: Any, tmp_path: Path) -> None:
         assert browser.get_log("browser") == []
         leader.stop()
         eventually(lambda: text("#fresh").startswith("no answer for"), "notice")
-        assert leader_is(follower.address), "the last picture stays"
+        assert text("#verdict strong") == "This node does not answer"
+        assert browser.title.startswith("This node does not answer")
+        assert re.search(f"dqlite cluster status .*{follower.address}", text("#verdict"))
+        assert text("#members").count("○ unknown") == 3
+        assert re.search(f"was leader\\s+○ unknown\\s+{follower.address}", text("#members"))
 
 
 def test_page_shows_what_the_commands_know(browser: Any, tmp_path: Path) -> None:
@@ -196,9 +203,94 @@ def test_page_shows_what_the_commands_know(browser: Any, tmp_path: Path) -> None
             overflow = "return document.documentElement.scrollWidth - innerWidth"
             assert browser.execute_script(overflow) <= 0, width
 
+        # No cell may lie beyond the edge of a narrow window.
+        edges = """return [...document.querySelectorAll("#queues td, #leases td")]
+            .map(it => it.getBoundingClientRect().right)"""
+        assert 0 < max(browser.execute_script(edges)) <= 360
+
         other.stop()
         shows("#sessions", f"{re.escape(HOSTILE[:64])}.*{other.address} is left out")
         browser.get("about:blank")
+
+
+def test_pages_say_that_the_token_has_changed(visit: Any, tmp_path: Path) -> None:
+    address, admin = free_addresses(2)
+    file = tmp_path / "token"
+    file.touch(0o600)
+    options: dict[str, Any] = {"admin_token_file": file, "tls_reload_interval": 1}
+    file.write_text("the-first-token-of-this-node")
+    with dqlite.Node(address, tmp_path / "node", admin_address=admin, **options):
+        page = visit(f"http://ada:the-first-token-of-this-node@{admin}/")
+        page.shows("#members", "online")
+        file.write_text("the-second-token-of-this-node")
+        page.shows("#verdict", "This node refuses the token.*Reload the page")
+        assert page.browser.title.startswith("This node refuses the token")
+        assert "online" not in page.text("#members")
+
+        page = visit(f"http://ada:the-second-token-of-this-node@{admin}/query")
+        page.shows("#tables", "no database yet")
+        file.write_text("the-third-token-of-this-node")
+        page.shows("#trouble", "This node refuses the token.*Reload the page")
+
+
+def test_page_doubts_its_facts_after_a_hang_and_a_sleep(visit: Any, tmp_path: Path) -> None:
+    address, admin = free_addresses(2)
+    with dqlite.Node(address, tmp_path, admin_address=admin) as node:
+        page = visit(f"http://{admin}/")
+        page.shows("#members", "online")
+
+        # The machine wakes up an hour later.
+        wake_up = """
+            const now = Date.now;
+            Date.now = () => now() + 3600000;
+            document.dispatchEvent(new Event("visibilitychange"));
+            return document.querySelector("main").innerText;
+        """
+        shown = page.browser.execute_script(wake_up)
+        assert "Out of date" in shown
+        assert "online" not in shown
+        page.shows("#members", "online")
+
+        pid = node.pid
+        assert pid
+        os.kill(pid, signal.SIGSTOP)
+        try:
+            page.shows("#verdict", "This node does not answer.*timed out")
+            assert "online" not in page.text("#members")
+        finally:
+            os.kill(pid, signal.SIGCONT)
+        page.shows("#members", "online")
+
+
+def test_selection_and_focus_outlast_a_refresh(visit: Any, tmp_path: Path, until: Any) -> None:
+    address, admin = free_addresses(2)
+    with (
+        dqlite.Node(address, tmp_path, admin_address=admin) as node,
+        node.connect("app", busy_timeout=600) as writer,
+        ThreadPoolExecutor() as threads,
+        node.connect("app") as holder,
+    ):
+        holder.execute("BEGIN IMMEDIATE")
+        holder.execute(f"CREATE TABLE {'a' * 200} (a)")
+        threads.submit(writer.execute, "CREATE TABLE other (a)")
+        page = visit(f"http://{admin}/")
+        page.log_in()
+        run = page.browser.execute_script
+
+        def wait_for_other_banner() -> None:
+            before = page.text("#verdict")
+            until(lambda: page.text("#verdict") != before)
+
+        command = page.shows("#verdict", r"dqlite kill \S+ \d+")[0]
+        page.shows("#sessions summary", "CREATE TABLE")
+        run("document.querySelector('#sessions summary').focus()")
+        run("window.focused = document.activeElement")
+        wait_for_other_banner()
+        assert run("return document.activeElement === focused && focused.matches('summary')")
+
+        run("getSelection().selectAllChildren(document.querySelector('#verdict code'))")
+        wait_for_other_banner()
+        assert run("return getSelection().toString()") == command
 
 
 @pytest.mark.parametrize("has_secret", [False, True])

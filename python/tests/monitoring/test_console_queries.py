@@ -11,12 +11,9 @@ import re
 import subprocess
 import sys
 import threading
-from pathlib import Path
 
-import httpx
 import pytest
 from selenium.webdriver.common.by import By
-from selenium.webdriver.support.select import Select
 
 import dqlite
 from dqlite import transfer
@@ -28,57 +25,6 @@ SECRET = "b7e4a90c52d1436f8e0b6fd93c7a1258"
 HOSTILE = "<img src=x onerror=alert(1)>\"'&"
 NUMBERS = "WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n) "
 WRITE = json.dumps({"requests": [{"type": "execute", "stmt": {"sql": "CREATE TABLE hit (x)"}}]})
-
-
-class Page:
-    def __init__(self, browser, until, admin):
-        self.browser, self.until, self.admin = browser, until, admin
-        browser.get(f"http://{admin}/query")
-        until(lambda: self.text("#tables"))
-
-    def enter(self, credential):
-        script = "arguments[0].value = arguments[1]; arguments[0].dispatchEvent(new Event('input'))"
-        self.browser.execute_script(script, self.find("#credential"), credential)
-
-    def log_in(self):
-        """Enter the key from the file that the page names."""
-        pattern = "Enter the key from (.*) to see"
-        named = self.until(lambda: re.match(pattern, self.text("#tables")))
-        self.enter(Path(named[1]).read_text())
-
-    def refresh(self):
-        self.browser.refresh()
-        self.log_in()
-
-    def find(self, selector):
-        return self.browser.find_element(By.CSS_SELECTOR, selector)
-
-    def texts(self, selector):
-        script = "return [...document.querySelectorAll(arguments[0])].map(it => it.textContent)"
-        return self.browser.execute_script(script, selector)
-
-    def text(self, selector):
-        return "\n".join(self.texts(selector)).strip()
-
-    def start(self, sql, button="#run"):
-        self.browser.execute_script("document.querySelector('#sql').value = arguments[0]", sql)
-        self.find(button).click()
-
-    def outcome(self):
-        self.until(lambda: self.text("#outcome") != "Running…")
-        return self.text("#outcome")
-
-    def run(self, sql, button="#run"):
-        self.start(sql, button)
-        return self.outcome()
-
-    def download(self, folder):
-        settings = {"behavior": "allow", "downloadPath": str(folder)}
-        self.browser.execute_cdp_cmd("Browser.setDownloadBehavior", settings)
-        self.find("#download").click()
-        file = folder / "result.csv"
-        self.until(file.exists)
-        return file
 
 
 @contextlib.contextmanager
@@ -105,14 +51,13 @@ def cluster(tmp_path_factory):
 
 
 @pytest.fixture
-def open_page(browser, until):
+def open_page(visit, until):
     def open_page(admin):
-        page = Page(browser, until, admin)
-        until(lambda: page.texts("#database option")[:1] == ["app"])
+        page = visit(f"http://{admin}/query")
+        until(lambda: page.chosen() == "app")
         return page
 
-    yield open_page
-    browser.get("about:blank")
+    return open_page
 
 
 @pytest.fixture
@@ -283,32 +228,89 @@ def test_page_asks_again_for_a_status_that_has_failed(page, until):
     block("*/status")
     try:
         page.browser.refresh()
-        until(lambda: "has not answered" in page.text("#tables"))
+        until(lambda: "does not answer" in page.text("#trouble"))
     finally:
         block()
     page.log_in()
     until(lambda: "post" in page.texts("#tables button"))
 
 
-def test_pages_say_that_databases_are_not_listed(open_page, tmp_path, until):
+def test_each_of_300_databases_can_be_found(open_page, visit, tmp_path, until):
     address, admin = free_addresses(2)
     with dqlite.Node(address, tmp_path, admin_address=admin) as node:
-        for name in ["app", *(f"tenant{number:03}" for number in range(259))]:
+        for name in ["app", *(f"tenant{number:03}" for number in range(299))]:
             with node.connect(name) as conn:
                 conn.execute(f"CREATE TABLE of_{name} (a)")
 
-        # The listener serves the status of some seconds ago.
-        url = f"http://{admin}/status"
-        until(lambda: httpx.get(url, trust_env=False).json().get("database_count") == 260)
         page = open_page(admin)
         page.log_in()
-        assert "256 of 260 databases" in page.find("#unlisted").text
-        page.browser.execute_script("window.prompt = () => 'tenant258'")
-        Select(page.find("#database")).select_by_visible_text("Another…")
-        until(lambda: page.texts("#tables button") == ["of_tenant258"])
+        page.find("#search").send_keys("NT298")
+        until(lambda: page.texts("#matches button") == ["tenant298"])
+        assert page.chosen() == "app"
+        page.find("#matches button").click()
+        until(lambda: page.texts("#tables button") == ["of_tenant298"])
 
-        page.browser.get(f"http://{admin}/")
-        until(lambda: page.text("#databases").endswith("and 4 more"))
+        page = visit(f"http://{admin}/")
+        page.resize(1280, 800)
+        page.log_in()
+        page.shows("#unlisted", "256 of 300 databases")
+        until(page.find("#sessions").is_displayed)
+        assert page.find("#sessions").location["y"] < 2 * 800
+        page.find("#search").send_keys("nt298")
+        until(lambda: page.texts("#databases td:first-child") == ["tenant298"])
+
+
+def test_values_of_different_types_look_different(page):
+    values = ["9007199254740993", "'9007199254740993'", "''", "'  '", "NULL", "'NULL'"]
+    looks = set()
+    for value in values:
+        page.run(f"SELECT {value} AS a")
+        looks.add(page.find("#rows td").screenshot_as_png)
+    assert len(looks) == len(values)
+
+    script = "return getComputedStyle(document.querySelector('#rows td span'), '::after').content"
+    assert page.browser.execute_script(script) == '"\'"'
+
+
+def test_line_break_is_shown_and_no_cut_breaks_an_emoji(page):
+    family = "👨‍👩‍👧"
+    texts = ["one\ntwo", f"{'a' * 199}😀", f"{'a' * 195}{family}"]
+    page.run(select(texts))
+    assert page.texts("#rows td span") == ["one↵two", "a" * 199, "a" * 195]
+    page.find("#rows td button").click()
+    assert page.texts("#value pre") == ["one\ntwo"]
+
+
+def test_typed_text_outlasts_a_click_on_a_table_and_a_reload(page, until):
+    until(lambda: "post" in page.texts("#tables button"))
+    page.find("#sql").send_keys("SELECT title FR")
+    page.find("#tables button:last-of-type").click()
+    assert page.outcome().startswith("1 row in")
+    assert page.find("#sql").get_property("value") == "SELECT title FR"
+
+    key = page.find("#credential").get_property("value").strip()
+    page.browser.refresh()
+    assert page.find("#sql").get_property("value") == "SELECT title FR"
+    kept = "return JSON.stringify([sessionStorage, localStorage, document.cookie, location.href])"
+    assert key not in page.browser.execute_script(kept)
+
+
+def test_result_scrolls_into_a_narrow_window(page, until):
+    page.resize(375, 600)
+    until(lambda: "post" in page.texts("#tables button"))
+    page.find("#tables button:last-of-type").click()
+    page.outcome()
+    script = "return document.querySelector('#rows td').getBoundingClientRect().bottom"
+    assert 0 < page.browser.execute_script(script) <= 600
+    assert page.browser.execute_script("return document.documentElement.scrollWidth") <= 375
+
+
+def test_own_statements_are_not_among_the_costliest(page, cluster, visit):
+    page.run("SELECT 1 AS of_the_user")
+    page = visit(f"http://{cluster[1]}/")
+    page.log_in()
+    page.shows("#statements", "of_the_user")
+    assert not re.search("READONLY|ROLLBACK TR|_dqlite_console", page.text("#statements"))
 
 
 def test_another_site_cannot_run_a_statement(page, cluster):
@@ -356,7 +358,7 @@ def test_page_has_the_rights_of_the_entered_credential(open_page, tmp_path, unti
     with two_nodes(tmp_path, secret=SECRET) as (conn, admin):
         page = open_page(admin)
         assert "Enter a credential" in page.text("#tables")
-        assert "not accepted" in page.run("SELECT * FROM post")
+        assert page.run("SELECT * FROM post").startswith("The credential is not accepted")
         assert post(admin, {"Dqlite-Credential": SECRET}) == 401
 
         enter("--database", "other")

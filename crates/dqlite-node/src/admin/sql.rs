@@ -5,25 +5,33 @@ use std::sync::{Arc, OnceLock};
 use dqlite_http::ReplyBody;
 use hyper::body::Incoming;
 use hyper::{Request, Response, StatusCode};
+use parking_lot::Mutex;
 
 use super::console::guard::{self, Users};
+use super::console::repeats::Repeats;
 use super::pages::{Page, protect, text};
 use crate::server::LocalConnector;
 
 /// The paths of the statements begin so.
 pub(super) const PREFIX: &str = "/sql/";
+const REPEATED: &str = "the browser or a proxy has sent the request again, because the first \
+                        answer was lost; the node has not run it again\n";
 
 #[derive(Clone, Debug)]
 pub(super) struct Sql {
     users: Users,
     /// Empty until the node runs.
     node: Arc<OnceLock<LocalConnector>>,
+    repeats: Arc<Mutex<Repeats>>,
 }
 
 impl Sql {
     pub(super) fn new(users: Users) -> Self {
-        let node = Arc::default();
-        Self { users, node }
+        Self {
+            users,
+            node: Arc::default(),
+            repeats: Arc::default(),
+        }
     }
 
     pub(super) fn connect(&self, node: &LocalConnector) {
@@ -47,6 +55,10 @@ impl Sql {
         let service = node.http();
         let service =
             service.map_err(|why| unavailable(format!("start SQL over HTTP: {why}\n")))?;
+
+        if !self.repeats.lock().admit(request.headers()) {
+            return Err(refuse(StatusCode::CONFLICT, REPEATED.to_owned()));
+        }
 
         let answered = service.answer_console(request, from.to_owned()).await;
         let mut response = answered.map_err(|why| {

@@ -123,7 +123,7 @@ fn one_node_answers_all_paths() {
     assert_eq!(foreign, 421);
     let (_, head, page) = request(&admin, &format!("GET / HTTP/1.1\r\nHost: {admin}"));
     assert!(head.contains("default-src 'none'; script-src 'sha256-"));
-    assert!(page.len() < 32 << 10);
+    assert!(page.len() < 40 << 10);
     assert!(healthcheck(&admin, &["--leader"]).status.success());
     node.stop().unwrap();
     assert!(!healthcheck(&admin, &["--live"]).status.success());

@@ -1,7 +1,11 @@
 const PERIOD = 2000, KEPT = 150, MIN_SHOWN = 30, MAX_EVENTS = 50, MAX_LINE = 110, SVG = "http://www.w3.org/2000/svg";
+// Older facts are not the present. A round takes less, even if it waits for its timeouts.
+const MAX_AGE_MS = PERIOD + 2 * GET_TIMEOUT_MS + 1000;
 const ZONE = new Intl.DateTimeFormat("en", { timeZoneName: "short" });
 const samples = [], news = [];
-let members = null, last = 0, failures = 0, answered = Date.now(), started = 0;
+let members = null, last = 0;
+// The last status, and when it has arrived. There is a trouble while it is not the present.
+let known = null, answered = Date.now(), trouble = null;
 
 function bytes(count) {
   if (count == null) return "–";
@@ -67,28 +71,47 @@ function chart(field) {
   return svg;
 }
 
-function showRates() {
-  const now = samples.at(-1);
+function showRates(now) {
   const tile = (title, value, unit, field) => {
     const number = el("b", "", value, el("small", "", unit));
-    return el("section", "rate", el("h2", "", title), number, chart(field));
+    return el("section", "rate", el("h2", "", title, el("small", "", "on this node")), number, chart(field));
   };
   const [size, unit] = bytes(now.rss).split(" ");
-  $("#rates").replaceChildren(
+  update($("#rates"),
     tile("Requests", now.rate == null ? "–" : ms(now.rate), "per second", "rate"),
     tile("99 % of statements", ms(now.p99), "ms", "p99"),
     tile("Clients", now.clients ?? "–", "connected", "clients"),
     tile("Memory", size, unit ?? "", "rss"));
 }
 
+function showBanner(kind, title, text) {
+  const sign = el("div", `sign ${kind}`, { good: "✓", warn: "!", bad: "✕" }[kind]);
+  update($("#verdict"), sign, el("div", "", el("strong", "", title), el("span", "", ...withCommands(text))));
+  document.title = `${title} · ${plain(known?.node.address ?? location.host)}`;
+}
+
 function showVerdict({ diagnosis: { verdict, summary } }) {
   const bad = ["cannot commit", "no leader", "no quorum", "two clusters", "detached", "removed"];
   const kind = verdict === "healthy" ? "good" : bad.includes(verdict) ? "bad" : "warn";
-  const [sign, text] = $("#verdict").children;
-  const shown = [verdict[0].toUpperCase() + verdict.slice(1), summary];
-  sign.className = `sign ${kind}`;
-  sign.textContent = { good: "✓", warn: "!", bad: "✕" }[kind];
-  if (text.textContent !== shown.join("")) text.replaceChildren(el("strong", "", shown[0]), el("span", "", shown[1]));
+  showBanner(kind, verdict[0].toUpperCase() + verdict.slice(1), summary);
+}
+
+function showTrouble(found, kind) {
+  trouble = found;
+  document.body.className = "stale";
+  const since = known ? ` The values below are from ${new Date(answered).toLocaleString("sv")}.` : "";
+  showBanner(kind, found.title, found.message + since);
+  if (!known) return;
+
+  showRates({});
+  showMembers(known);
+  showNode(known);
+}
+
+function adviceOnSilence() {
+  const others = known?.members.filter(one => one.id !== known.node.id) ?? [];
+  const ask = others.length ? ` For the state of the cluster, run \`dqlite cluster status ${others.map(one => one.address).join(",")}\`.` : "";
+  return `Check that the node runs, and that this machine reaches it.${ask}`;
 }
 
 const terms = rows => rows.map(([name, value, kind]) => el("div", "", el("dt", "", name), el("dd", kind, value ?? "unknown")));
@@ -106,66 +129,92 @@ function statistics({ role, position, lag, disk, memory, read_share: share, read
 }
 
 function showMembers({ members, leader, node }) {
+  // Only this node has told the page of the others.
+  if (trouble) members = members.map(({ id, address, role }) => ({ id, address, role }));
+
   const order = member => member.id === leader?.id ? 0 : { voter: 1, "stand-by": 2 }[member.role] ?? 3;
   const box = member => {
     const leads = member.id === leader?.id;
     const silent = member.latency_ms === null;
     const [state, kind] = silent ? ["✕ no answer", "bad"] : member.latency_ms == null ? ["○ unknown", "soft"] : ["● online", member.problem ? "warn" : "good"];
     const facts = [
-      silent ? `last answer ${span(member.last_contact_s)} ago` : `answers in ${ms(member.latency_ms)} ms`,
+      silent ? `last answer ${span(member.last_contact_s)} ago` : member.latency_ms != null && `answers in ${ms(member.latency_ms)} ms`,
       member.failure_domain > 0 && `domain ${member.failure_domain}`, member.weight > 0 && `weight ${member.weight}`,
     ];
-    return el("div", `member${leads ? " leader" : ""}${silent ? " off" : ""}`,
-      el("p", "", el("span", "badge", leads ? "★ leader" : member.role), el("span", kind, state)),
+    return el("div", `member${leads && !trouble ? " leader" : ""}${silent ? " off" : ""}`,
+      el("p", "", el("span", "badge", leads ? trouble ? "was leader" : "★ leader" : member.role), el("span", kind, state)),
       el("p", "name", member.address),
       el("p", "soft", facts.filter(Boolean).join(" · "), member.id === node.id ? el("span", "", "this node") : ""),
-      statistics(member), member.problem ? el("p", "problem warn", `It ${member.problem}`) : "");
+      statistics(member), member.problem ? el("p", "problem warn", el("span", "", ...withCommands(`It ${member.problem}`))) : "");
   };
-  $("#members").replaceChildren(...[...members].sort((a, b) => order(a) - order(b) || (a.address < b.address ? -1 : 1)).map(box));
+  update($("#members"), ...[...members].sort((a, b) => order(a) - order(b) || (a.address < b.address ? -1 : 1)).map(box));
 }
 
 function showNode({ node, engine, disk, process, tls, exposed, connections, now_ms, archived_s, archive_error }) {
   const day = seconds => new Date(seconds * 1000).toISOString().slice(0, 10);
+  const encryption = () => {
+    if (!tls) return exposed ? "none, and others reach this node" : "none, this machine only";
+    return tls.from_secret ? "TLS, with the cluster's secret" : `TLS, certificate until ${day(tls.not_after)}`;
+  };
   const rows = [
-    ["State", node.state], ["Role", node.role ?? "none"], ["Running for", span(node.uptime_s)],
+    ["State", trouble ? null : node.state], ["Role", node.role ?? "none"], ["Running for", span(node.uptime_s)],
     ["Version", `${node.version} (build ${node.build}), libdqlite ${engine?.version ?? "–"}`],
     ["Data", disk && `${bytes(disk.data_dir_bytes)}, ${bytes(disk.free_bytes)} free`],
     ["Connections", connections && `${connections.clients} now, ${connections.accepted ?? 0} in all`],
     ["Open files", `${process.fds} of ${process.fd_limit}`], ["Leader changes", node.leader_changes],
-    ["Encryption", tls ? `TLS, certificate until ${day(tls.not_after)}` : exposed ? "none, and others reach this node" : "none, this machine only"],
+    ["Encryption", encryption()],
   ];
   if (archived_s) rows.push(["Archive", `complete until ${span(Math.max(0, now_ms / 1000 - archived_s))} ago`]);
   if (archive_error) rows.push(["Archive error", archive_error]);
-  $("#node dl").replaceChildren(...terms(rows));
+  update($("#node dl"), ...terms(rows));
 }
 
-function showDatabases({ databases, database_count }) {
-  if (!databases?.length) return $("#databases").replaceChildren(el("p", "none", "This node has no database yet."));
+// Updates a list, unless the reader selects a text in it, has unfolded one, or has the focus on one.
+// Its rows change places, so the selection or the focus would move to another row.
+function fill(box, ...content) {
+  const selection = getSelection();
+  const isSelected = !selection.isCollapsed && selection.containsNode(box, true);
+  const isInUse = isSelected || Boolean(box.querySelector("details[open], :focus-visible"));
+  box.closest("section").classList.toggle("held", isInUse);
+  if (!isInUse) update(box, ...content);
+  return !isInUse;
+}
+
+function showDatabases({ databases, found, total }) {
   const rows = databases.map(({ name, size_bytes }) => el("tr", "", el("td", "", name), el("td", "", bytes(size_bytes))));
-  $("#databases").replaceChildren(el("table", "", el("tr", "", el("th", "", "Name"), el("th", "", "Size")), ...rows));
-  if (database_count > rows.length) $("#databases").append(el("p", "none", `and ${database_count - rows.length} more`));
+  const table = el("table", "", el("tr", "", el("th", "", "Name"), el("th", "", "Size")), ...rows);
+  fill($("#databases"), rows.length ? table : note(total ? "No name contains that text." : "This node has no database yet."));
+
+  update($("#unlisted"), `${rows.length} of ${count(found, "database")}; search for the others.`);
+  $("#unlisted").hidden = found === rows.length;
+  $("#search").hidden = total < 2 && !$("#search").value;
+}
+
+// A failure shows in the banner with the next refresh.
+async function searchDatabases() {
+  const text = $("#search").value;
+  const found = await findDatabases(text).catch(() => null);
+  if (found && text === $("#search").value) showDatabases(found);
 }
 
 // Fills a section. A column is its title, its width in pixels or 0, its cell, and perhaps its class.
-// An unchanged table stays in the page. So does one in which the reader selects or has unfolded a text.
 function showList(id, columns, items, notes = [], empty = null) {
-  const section = $(id), box = section.querySelector("div"), selection = getSelection();
-  const isInUse = box.querySelector("details[open]") || (!selection.isCollapsed && box.contains(selection.anchorNode));
-  section.classList.toggle("held", Boolean(isInUse));
-  if (isInUse) return;
-
   const head = el("tr", "", ...columns.map(([title, width, , kind]) => {
     const cell = el("th", kind, title);
     if (width) cell.style.width = `${width}px`;
     return cell;
   }));
-  const rows = items.map(item => el("tr", "", ...columns.map(([, , cell, kind]) => el("td", kind, ...[cell(item)].flat()))));
-  const content = rows.length ? el("table", "", head, ...rows) : el("p", "none", empty);
-  if (!content.isEqualNode(box.firstChild)) box.replaceChildren(content);
+  const row = item => el("tr", "", ...columns.map(([title, , content, kind]) => {
+    const cell = el("td", kind, ...[content(item)].flat());
+    // A narrow window shows the title in each cell.
+    cell.dataset.title = title;
+    return cell;
+  }));
 
-  section.querySelectorAll(":scope > p").forEach(one => one.remove());
-  section.append(...notes.filter(Boolean));
-  section.hidden = !rows.length && !empty;
+  const section = $(id);
+  if (!fill(section.querySelector("div"), items.length ? el("table", "", head, ...items.map(row)) : note(empty))) return;
+  update(section.querySelector("aside"), ...notes.filter(Boolean));
+  section.hidden = !items.length && !empty;
 }
 const note = (text, kind = "") => el("p", `none ${kind}`, text);
 const below = (text, kind = "soft") => el("small", kind, text ?? "");
@@ -177,7 +226,7 @@ const more = (list, command) => list.has_more && note(`There are more; see dqlit
 function folded(text, summary) {
   if (text == null || (text === summary && text.length <= MAX_LINE)) return el("code", "", text);
   const lines = text.split("\n").flatMap(line => [line, document.createElement("br")]);
-  const short = summary.length > MAX_LINE ? `${summary.slice(0, MAX_LINE)}…` : summary;
+  const short = summary.length > MAX_LINE ? `${cut(summary, MAX_LINE)}…` : summary;
   return el("details", "", el("summary", "", el("code", "", short)), el("pre", "", ...lines));
 }
 const statement = text => folded(text, text?.replace(/\s+/g, " "));
@@ -231,7 +280,7 @@ function showJobs({ queues, node, now_ms }, { paused, schedules, failed_jobs, le
     age > 30 && `The schedules, failed jobs and leases were read ${span(age)} ago.`,
     left_out.length > 0 && `The jobs and leases of these databases could not be read: ${left_out.join(", ")}`,
   ].filter(Boolean);
-  $("#unread").textContent = plain(doubts.join(" "));
+  update($("#unread"), doubts.join(" "));
   $("#unread").hidden = !doubts.length;
 
   const isSame = one => other => one.database === other.database && one.queue === other.queue;
@@ -279,13 +328,13 @@ function showJobs({ queues, node, now_ms }, { paused, schedules, failed_jobs, le
 function showActivity(status, { members: latest, databases }) {
   members = latest;
   if (members) showSessions(members);
-  else if (!$("#sessions div").firstChild) showList("#sessions", [], [], [], "Asking the members…");
+  else showList("#sessions", [], [], [], "Asking the members…");
   if (databases) showJobs(status, databases);
 }
 
 function showLogin({ key_file, shows_activity, shows_data }) {
   $("#login").hidden = !key_file || shows_data;
-  $("#login span").textContent = plain(`${key() ? "That key is wrong. " : ""}Enter the key from ${key_file} to see ${shows_activity ? "the errors of jobs" : "sessions, statements, jobs and leases"}.`);
+  update($("#login span"), key() ? "That key is wrong. " : "", `Enter the key from ${key_file} to see ${shows_activity ? "the errors of jobs" : "sessions, statements, jobs and leases"}.`);
   if (!shows_activity) for (const list of document.querySelectorAll(".list, #unread")) list.hidden = true;
 }
 
@@ -303,7 +352,6 @@ const TEXTS = {
 };
 function showEvents({ events, last: number }) {
   if (number < last) { news.length = 0; last = 0; return; }
-  if (!events.length && news.length) return;
   last = number;
   // Changes of roles have an event of their own, and so has the state `ready`.
   const names = event => event?.list?.map(one => one.address).sort().join(", ");
@@ -313,48 +361,70 @@ function showEvents({ events, last: number }) {
     if (event.event.type !== "members" || names(known?.event) !== names(event.event)) news.push(event);
   }
   news.splice(0, news.length - MAX_EVENTS);
-  $("#news ol").replaceChildren(...news.toReversed().map(({ at_ms, event }) => {
+  fill($("#news ol"), ...news.toReversed().map(({ at_ms, event }) => {
     const [text, kind] = TEXTS[event.type]?.(event) ?? [event.type];
-    return el("li", "", el("time", "", new Date(at_ms).toTimeString().slice(0, 8)), el("i", kind ?? ""), el("span", "", text));
+    return el("li", "", el("time", "", new Date(at_ms).toTimeString().slice(0, 8)), el("i", kind ?? ""), el("span", "", ...withCommands(text)));
   }));
 }
 
 // The key stays in its field. It enters no URL and no storage.
 const key = () => encodeURI($("#credential").value.trim());
 
-async function get(path, credential) {
-  const answer = await fetch(path, { headers: { "Dqlite-Credential": credential ?? "" }, signal: AbortSignal.timeout(5000) });
-  if (!answer.ok) throw new Error(answer.status);
-  return answer.json();
+// A hidden tab goes on asking for the status, because its title shows the verdict.
+async function ask() {
+  const given = key();
+  const [status, events] = await Promise.all([get("status", given), get(`events?after=${last}`)]);
+  const activity = !document.hidden && status.console.shows_activity && await get("activity", given);
+  return { status, events, activity, isKeyCurrent: given === key() };
 }
+
+function show({ status, events, activity, isKeyCurrent }) {
+  const hasRestarted = known && known.node.started_s !== status.node.started_s;
+  // The charts have one point for each period, and cannot show a gap.
+  if (hasRestarted || Date.now() - answered > MAX_AGE_MS) samples.length = 0;
+  [known, answered, trouble] = [status, Date.now(), null];
+  document.body.className = "";
+
+  if (hasRestarted) news.length = last = 0;
+  else showEvents(events);
+  sample(status);
+  showVerdict(status); showRates(samples.at(-1)); showMembers(status); showNode(status);
+  if (isKeyCurrent) showLogin(status.console);
+  if (activity) showActivity(status, activity);
+  if ($("#raw details").open) fill($("#raw pre"), new Text(JSON.stringify(status, null, 2)));
+  update($("#own"), status.node.address);
+}
+
 async function refresh() {
-  if (!document.hidden) {
-    try {
-      const given = key();
-      const [status, events] = await Promise.all([get("status", given), get(`events?after=${last}`)]);
-      const activity = status.console.shows_activity && await get("activity", given);
-      if (started && started !== status.node.started_s) { samples.length = news.length = last = 0; }
-      else showEvents(events);
-      started = status.node.started_s;
-      sample(status);
-      showVerdict(status); showRates(); showMembers(status); showNode(status); showDatabases(status);
-      if (given === key()) showLogin(status.console);
-      if (activity) showActivity(status, activity);
-      if ($("#raw details").open) $("#raw pre").textContent = JSON.stringify(status, null, 2);
-      $("#own").textContent = plain(status.node.address);
-      document.title = `${status.diagnosis.verdict} · ${plain(status.node.address)}`;
-      answered = Date.now();
-      failures = 0;
-    } catch (error) {
-      failures++;
-      console.debug(error);
-    }
-    document.body.className = failures > 1 ? "stale" : "";
-    $("#fresh").textContent = failures ? `no answer for ${span((Date.now() - answered) / 1000)}` : "live";
+  try {
+    show(await ask());
+    if (!document.hidden) searchDatabases();
+  } catch (error) {
+    if (!(error instanceof Trouble)) throw error;
+    if (!error.isRefusal) error.message += ` ${adviceOnSilence()}`;
+    showTrouble(error, "bad");
+  } finally {
+    setTimeout(refresh, PERIOD);
+    showAge();
   }
-  setTimeout(refresh, Math.min(PERIOD * (failures + 1), 10000));
 }
-for (const list of document.querySelectorAll(".list")) list.querySelector("div").ariaLabel = list.firstChild.textContent;
+
+// No request fails while the machine sleeps, or while the browser stops the timers of a tab.
+function showAge() {
+  const age = Date.now() - answered;
+  if (!trouble && age > MAX_AGE_MS && !document.hidden) showTrouble(new Trouble("Out of date", "The page is asking the node again."), "warn");
+  if (known || trouble) update($("#fresh"), trouble ? `no answer for ${span(age / 1000)}` : "live");
+}
+
+// Behind a proxy, `/db` must become `/db/`, or the relative paths would lose their prefix.
+if (!location.pathname.endsWith("/")) history.replaceState(null, "", `${location.pathname}/`);
+
+for (const list of document.querySelectorAll(".list")) {
+  list.querySelector("div").ariaLabel = list.firstChild.textContent;
+  list.append(el("aside", ""));
+}
 $("#statements input").addEventListener("change", () => members && showSessions(members));
-document.addEventListener("visibilitychange", () => { answered = Date.now(); });
+$("#search").addEventListener("input", searchDatabases);
+document.addEventListener("visibilitychange", showAge);
+setInterval(showAge, 500);
 refresh();

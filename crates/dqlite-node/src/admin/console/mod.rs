@@ -3,6 +3,7 @@
 
 pub(super) mod guard;
 pub(super) mod key;
+pub(super) mod repeats;
 
 use std::sync::LazyLock;
 
@@ -19,7 +20,12 @@ pub(super) static CLUSTER: LazyLock<Document> = LazyLock::new(|| {
 
 /// Tables and queries.
 pub(super) static QUERY: LazyLock<Document> = LazyLock::new(|| {
-    let (style, script) = (include_str!("query.css"), include_str!("query.js"));
+    let style = include_str!("query.css");
+    let script = concat!(
+        include_str!("sql.js"),
+        include_str!("values.js"),
+        include_str!("query.js"),
+    );
     Document::new(include_str!("query.html"), style, script)
 });
 

@@ -1,7 +1,8 @@
-const MAX_ROWS = 1000, MAX_BYTES = 8 << 20, MAX_CELLS = 20000, MAX_CELL_LENGTH = 200, FIRST_ROWS = 100;
-const STATUS_TIMEOUT_MS = 30000, STATUS_PAUSE_MS = 2000;
+// The page Query.
+const MAX_CELLS = 20000, FIRST_ROWS = 100, MAX_MATCHES = 20, PAUSE_MS = 2000;
+const HOLDER_TRIES = 8, HOLDER_PAUSE_MS = 500;
+const UNKNOWN_OUTCOME = "Outcome unknown: the write may or may not have committed. Look at the data before you repeat it.";
 
-// The alias marks these statements as dqlite's own in the list of the costliest ones.
 const TABLES = `SELECT name, type FROM sqlite_schema AS _dqlite_console
   WHERE type IN ('table', 'view') AND name NOT GLOB 'sqlite_*' ORDER BY name GLOB '_dqlite_*', name`;
 const COLUMNS = `SELECT name AS "Name", type AS "Type", iif("notnull", 'yes', '') AS "Not null",
@@ -12,186 +13,72 @@ const INDEXES = `SELECT _dqlite_console.name AS "Name",
   iif("unique", 'yes', '') AS "Unique", iif(partial, 'yes', '') AS "Partial"
   FROM pragma_index_list(?) AS _dqlite_console ORDER BY 1`;
 
-const NO_SETTINGS = "This has no lasting effect: each statement of the console has a connection of its own, with foreign keys on. For settings and temporary tables, use the shell.";
-
+// The chosen database. Only the user changes it; the list follows it, and never the other way round.
+let database = "";
 // What the user has started last. A new action cancels the one before it.
 let running = null, listing = null;
 // The result that the download contains.
 let shown = null;
-// The file with the key, if that takes the place of a credential.
-let keyFile = null;
-
-// ---- Talking to the node
+// The last statement of the editor if it may have written: its database, its text, and `isAnswered`.
+let written = null;
+// The query that a click on a table has put into the editor.
+let suggested = "";
+// What the page must know of the status, and the node's first databases. Null until it has answered.
+let access = null, listed = null;
 
 // The credential stays in its field. It enters no URL and no storage.
-const currentTarget = () => ({ database: $("#database").value, credential: $("#credential").value.trim() });
-
-async function post(endpoint, { database, credential }, body, signal) {
-  if (!database) throw new NodeError("Choose a database first.");
-  if (/[^\x20-\x7e]/.test(credential)) throw new NodeError("A credential or a key has only ASCII characters.");
-  const url = new URL(`sql/${endpoint}?${encodeURIComponent(database)}`, location.origin + location.pathname);
-  const response = await fetch(url, { method: "POST", headers: { "Dqlite-Credential": credential }, body: JSON.stringify(body), signal });
-  if (response.ok) return response;
-
-  const text = await response.text();
-  const isJson = response.headers.get("Content-Type") === "application/json";
-  // A proxy's own error says nothing about the statement.
-  if (!isJson && response.status >= 500) throw new Error(text || `status ${response.status}`);
-  throw new NodeError(isJson ? JSON.parse(text).message : text);
-}
-
-// An error whose message states the outcome itself.
-class NodeError extends Error {}
-
-const statementError = ({ code, message }) => new NodeError(code === "SQL_MANY_STATEMENTS" ? "The console runs one statement at a time." : message);
-
-// Yields the entries of a cursor. It yields null and ends if they exceed MAX_BYTES.
-async function* entriesOf(response) {
-  const reader = response.body.getReader(), decoder = new TextDecoder();
-  let rest = "", size = 0;
-  try {
-    for (let part = await reader.read(); !part.done; part = await reader.read()) {
-      const lines = decoder.decode(part.value, { stream: true }).split("\n");
-      lines[0] = rest + lines[0];
-      rest = lines.pop();
-      for (const line of lines) yield JSON.parse(line);
-
-      size += part.value.length;
-      if (size > MAX_BYTES) return yield null;
-    }
-  } finally {
-    // This closes the connection, and the node ends the statement.
-    reader.cancel().catch(() => {});
-  }
-}
-
-// Runs one statement on a stream of its own, and returns the beginning of its result.
-async function run(target, sql, { args = [], isReadOnly = true, signal }) {
-  const stmt = { sql, args: args.map(value => value === null ? { type: "null" } : { type: "text", value }) };
-  const steps = isReadOnly
-    ? [{ stmt: { sql: "BEGIN TRANSACTION READONLY" } }, { stmt, condition: { type: "ok", step: 0 } }]
-    : [{ stmt }];
-  const last = steps.length;
-  steps.push({ stmt: { sql: "ROLLBACK" }, condition: { type: "not", cond: { type: "is_autocommit" } } });
-
-  const result = { columns: [], rows: [], changes: 0, isCut: false };
-  let baton = null, step = null;
-  try {
-    for await (const entry of entriesOf(await post("cursor", target, { batch: { steps } }, signal))) {
-      if (entry === null || (entry.type === "row" && result.rows.length === MAX_ROWS)) return { ...result, isCut: true };
-      if (entry.error) throw statementError(entry.error);
-      if (!entry.type) baton = entry.baton;
-      if (entry.type === "step_begin") step = entry.step;
-
-      if (step === last && !isReadOnly) throw new NodeError("The console commits each statement by itself, so it has rolled this transaction back.");
-      if (step !== last - 1) continue;
-      if (entry.type === "step_begin") result.columns = entry.cols.map(one => one.name);
-      if (entry.type === "row") result.rows.push(entry.row);
-      if (entry.type === "step_end") result.changes = entry.affected_row_count;
-    }
-
-    // After `PRAGMA foreign_keys=OFF`, the user would drop a table and lose the rows of its children.
-    if (baton?.startsWith("s.")) throw new NodeError(NO_SETTINGS);
-    return result;
-  } finally {
-    // A PRAGMA or a temporary table would keep the session until it expires.
-    if (baton) post("pipeline", target, { baton, requests: [{ type: "close" }] }).catch(() => {});
-  }
-}
-
-// Asks the node how many parameters a statement has.
-async function countParameters(target, sql, signal) {
-  const response = await post("pipeline", target, { requests: [{ type: "describe", sql }, { type: "close" }] }, signal);
-  const { results: [described] } = await response.json();
-  if (described.error) throw statementError(described.error);
-  return described.response.result.params.length;
-}
-
-// ---- Values
-
-function textOf({ type, value, base64 }, maxBytes = Infinity) {
-  if (type === "blob") {
-    const bytes = atob(base64).slice(0, maxBytes);
-    return `X'${Array.from(bytes, one => one.charCodeAt(0).toString(16).padStart(2, "0")).join("").toUpperCase()}'`;
-  }
-  // JSON has no infinity, and does not tell its sign.
-  if (type === "float") return value === null ? "±Inf" : String(value).replace(/^-?\d+$/, "$&.0");
-  return type === "null" ? "NULL" : value;
-}
-
-function cell(value) {
-  const text = textOf(value, MAX_CELL_LENGTH);
-  const made = el("td", value.type, text.slice(0, MAX_CELL_LENGTH));
-  if (text.length <= MAX_CELL_LENGTH) return made;
-
-  const button = el("button", "", "…");
-  button.title = button.ariaLabel = "Show the whole value";
-  button.addEventListener("click", () => showValue(value));
-  made.append(" ", button);
-  return made;
-}
-
-function showValue(value) {
-  // Line breaks and tabs stay. Other control characters could disguise the text.
-  $("#value pre").textContent = textOf(value).replace(/\r\n/g, "\n").replace(/[^\n\t]+/g, plain);
-  $("#value").showModal();
-  $("#value pre").scrollTop = 0;
-}
-
-function table({ columns, rows }, empty) {
-  if (!rows.length && empty) return el("p", "none", empty);
-  const head = el("tr", "", ...columns.map(name => el("th", "", name.slice(0, MAX_CELL_LENGTH))));
-  return el("table", "", head, ...rows.map(row => el("tr", "", ...row.map(cell))));
-}
-
-// A spreadsheet would run a text such as `=HYPERLINK(…)` as a formula, also in quotes.
-// `dqlite import` removes one apostrophe again, so a formula that has some gets one more.
-function csvText(text) {
-  const inert = /^(?:'*[=+\-@\t\r]|[\s"]*[=+\-@＝＋－＠])/.test(text) ? `'${text}` : text;
-  return `"${inert.replaceAll('"', '""')}"`;
-}
-
-// Quotes count only at the beginning of a cell. So a spreadsheet whose separator is a semicolon or
-// a tab misses ours, and begins a cell inside a text: after its separator, and after a line break.
-//
-// Such a cell gets an apostrophe if it begins with `=`. Excel also computes one that begins with a
-// sign, but `- one` can do nothing: a function needs `(`, a program `|`, and another file `!`. The
-// cell may reach into the next columns, so the rest of the line counts.
-function guardInnerCells(record) {
-  return record.replace(/[\r\n]?[^\r\n]+/g, line => {
-    const lastCall = Math.max(...Array.from("(|!（｜！", mark => line.lastIndexOf(mark)));
-    const guard = (separator, first, at) => "=＝".includes(first) || at < lastCall ? `${separator}'` : separator;
-    return line.replace(/[;\t\r\n](?=(?:[^\S\t]|")*([=+\-@＝＋－＠]))/g, guard);
-  });
-}
-
-function csv({ columns, rows }) {
-  const field = value => value.type === "null" ? "" : value.type === "text" ? csvText(value.value) : textOf(value);
-  const lines = [columns.map(csvText), ...rows.map(row => row.map(field))];
-  // Without the byte order mark, Excel does not read the file as UTF-8.
-  return `\ufeff${lines.map(line => `${guardInnerCells(line.join(","))}\r\n`).join("")}`;
-}
-
-// ---- The page
-
-const count = (number, noun) => `${number.toLocaleString("en")} ${noun}${number === 1 ? "" : "s"}`;
+const currentTarget = () => ({ database, credential: $("#credential").value.trim() });
 const quoted = name => `"${name.replaceAll('"', '""')}"`;
+const sleep = milliseconds => new Promise(resolve => setTimeout(resolve, milliseconds));
+
+function explain(error) {
+  if (error instanceof NodeError) return error.message;
+  const { title, message } = troubleOfError(error);
+  return `${title}. ${message}`;
+}
+
+// ---- The draft
+
+// The text and its database are kept together, until the tab is closed. A proxy may serve several
+// clusters under one origin, so the path is the key. The switch "Read-only" is never kept.
+function saveDraft() {
+  try {
+    // An older draft must not survive one that does not fit.
+    sessionStorage.removeItem(location.pathname);
+    sessionStorage.setItem(location.pathname, JSON.stringify({ database, sql: $("#sql").value, written }));
+  } catch (error) {
+    console.debug("the draft is not kept", error);
+  }
+}
+
+function loadDraft() {
+  try {
+    const draft = JSON.parse(sessionStorage.getItem(location.pathname));
+    if (draft) ({ database, written, sql: $("#sql").value } = draft);
+  } catch (error) {
+    console.debug("the draft cannot be read", error);
+  }
+}
+
+// ---- Results
 
 function showOutcome(text, kind = "", content = null) {
   $("#result").hidden = false;
   $("#outcome").className = kind;
-  $("#outcome").textContent = plain(text.trim());
+  $("#outcome").replaceChildren(el("span", "", ...withCommands(text.trim())));
   $("#rows").replaceChildren(...content ? [content] : []);
   $("#download").hidden = true;
   shown = null;
 }
 
-function showResult(result, started) {
+function showResult(result, started, mayWrite = false) {
   const took = `${Math.round(performance.now() - started).toLocaleString("en")} ms`;
-  if (!result.columns.length) return showOutcome(`Done, ${count(result.changes, "row")} changed, in ${took}`);
+  const done = `Done, ${count(result.changes, "row")} changed in ${database}, in ${took}`;
+  if (!result.columns.length) return showOutcome(done);
 
   const rows = result.rows.slice(0, Math.floor(MAX_CELLS / result.columns.length));
   const notes = [
+    mayWrite && result.changes > 0 && done,
     result.isCut ? `Only the first ${count(result.rows.length, "row")}: the console reads up to ${count(MAX_ROWS, "row")} and 8 MiB` : `${count(result.rows.length, "row")} in ${took}`,
     rows.length < result.rows.length && `The page shows ${rows.length} of them`,
   ];
@@ -201,114 +88,17 @@ function showResult(result, started) {
   shown = result;
 }
 
-// Runs what the user has asked for, and shows its failure.
-async function act(work, mayWrite = false) {
-  running?.abort();
-  const own = running = new AbortController();
-  const setBusy = isBusy => {
-    // Another action would cancel a write, and hide that its outcome is unknown.
-    $("#source").inert = $("#tables").inert = isBusy && mayWrite;
-    $("#run").disabled = $("#plan").disabled = isBusy;
-    $("#cancel").disabled = !isBusy;
-  };
+// The node gathers the sessions on demand, so its first answers lack them.
+async function describeHolder(target, signal) {
+  for (let tries = 0; tries < HOLDER_TRIES && !signal.aborted; tries++) {
+    const activity = await get("activity", target.credential).catch(() => null);
+    if (!activity) break;
 
-  setBusy(true);
-  showOutcome("Running…");
-  try {
-    await work(currentTarget(), own.signal);
-  } catch (error) {
-    if (running !== own) return;
-    const doubt = mayWrite ? " A write may have committed all the same; look before you repeat it." : "";
-    if (error instanceof NodeError) showOutcome(error.message, "bad");
-    else if (own.signal.aborted) showOutcome(`Cancelled.${doubt}`, "warn");
-    else showOutcome(`The node has not answered (${error.message}).${doubt}`, "bad");
-  } finally {
-    if (running === own) {
-      running = null;
-      setBusy(false);
-    }
+    const holder = activity.members?.sessions.find(one => one.holds_lock && one.database === target.database);
+    if (holder) return `Session ${holder.id} (${holder.application ?? "no name"} at ${holder.peer}, ${holder.state}) holds the write lock; \`dqlite kill ${holder.node} ${holder.id}\` ends it.`;
+    await sleep(HOLDER_PAUSE_MS);
   }
-}
-
-function runStatement() {
-  const isReadOnly = $("#readonly").checked;
-  leaveTable();
-  return act(async (target, signal) => {
-    const started = performance.now();
-    showResult(await run(target, $("#sql").value, { isReadOnly, signal }), started);
-    if (!isReadOnly) listTables();
-  }, !isReadOnly);
-}
-
-function showPlan() {
-  leaveTable();
-  return act(async (target, signal) => {
-    // SQLite plans for NULL as for a parameter whose value it does not know.
-    const sql = `EXPLAIN QUERY PLAN ${$("#sql").value}`;
-    const args = Array(await countParameters(target, sql, signal)).fill(null);
-    const { rows } = await run(target, sql, { args, signal });
-
-    const depths = new Map();
-    const lines = rows.map(([id, parent, , detail]) => {
-      depths.set(id.value, (depths.get(parent.value) ?? -1) + 1);
-      return el("tr", "", el("td", "", "    ".repeat(depths.get(id.value)) + detail.value));
-    });
-    showOutcome(lines.length ? "Query plan" : "This statement has no query plan.", "", el("table", "", ...lines));
-  });
-}
-
-function showTable(name, button) {
-  leaveTable();
-  button.setAttribute("aria-current", "true");
-  $("#sql").value = `SELECT * FROM ${quoted(name)} LIMIT ${FIRST_ROWS}`;
-  const firstRows = `SELECT * FROM ${quoted(name)} AS _dqlite_console LIMIT ${FIRST_ROWS}`;
-
-  return act(async (target, signal) => {
-    const [columns, indexes] = await Promise.all([COLUMNS, INDEXES].map(sql => run(target, sql, { args: [name], signal })));
-    $("#structure h2").textContent = plain(`Columns of ${name}`);
-    $("#columns").replaceChildren(table(columns, "The table no longer exists."));
-    $("#indexes").replaceChildren(table(indexes, "It has no index."));
-    $("#structure").hidden = false;
-
-    const started = performance.now();
-    showResult(await run(target, firstRows, { signal }), started);
-  });
-}
-
-function leaveTable() {
-  $("#structure").hidden = true;
-  $("#tables [aria-current]")?.removeAttribute("aria-current");
-}
-
-async function listTables() {
-  listing?.abort();
-  const own = listing = new AbortController(), target = currentTarget();
-  const say = (text, kind = "") => $("#tables").replaceChildren(el("p", `none ${kind}`, text.trim()));
-  if (!target.database) return say("This node has no database yet.");
-  if (!$("#login").hidden && !target.credential) return say(`Enter ${keyFile ? `the key from ${keyFile}` : "a credential"} to see the tables.`);
-
-  try {
-    const { rows, isCut } = await run(target, TABLES, { signal: own.signal });
-    if (!rows.length) return say("This database has no table.");
-    $("#tables").replaceChildren(...rows.map(([{ value: name }, { value: type }]) => {
-      const button = el("button", "", name, type === "view" ? el("small", "", "view") : "");
-      button.addEventListener("click", () => showTable(name, button));
-      return button;
-    }), isCut ? el("p", "none", "There are more.") : "");
-  } catch (error) {
-    if (listing === own) say(error.message, "bad");
-  }
-}
-
-// What was allowed for one database or credential must not carry over to the next.
-function changeTarget() {
-  running?.abort();
-  running = null;
-  $("#run").disabled = $("#plan").disabled = false;
-  $("#cancel").disabled = $("#readonly").checked = $("#result").hidden = true;
-  shown = null;
-  leaveTable();
-  listTables();
+  return "The page Cluster shows the holder of the write lock under Sessions.";
 }
 
 function download() {
@@ -319,57 +109,284 @@ function download() {
   setTimeout(() => URL.revokeObjectURL(link.href), 60000);
 }
 
-// The status lists only the first databases, and a spare has none. So the user may also name one.
-function askForDatabase() {
-  const select = $("#database"), other = select.lastChild;
-  const name = prompt("Name of the database");
-  if (name) other.before(new Option(plain(name), name));
-  select.value = name || select.firstChild.value;
+// ---- Actions
+
+function setBusy(isBusy, mayWrite = false) {
+  // Another action would cancel a write, and hide that its outcome is unknown.
+  $("#source").inert = $("#tables").inert = isBusy && mayWrite;
+  $("#run").disabled = $("#plan").disabled = isBusy;
+  $("#cancel").disabled = !isBusy;
+  $("#repeat").hidden = true;
 }
 
-// Asks until the node has a database, or the user has named one.
-async function listDatabases() {
+// Runs what the user has asked for, and shows its failure.
+async function act(title, work, mayWrite = false) {
+  running?.abort();
+  const own = running = new AbortController(), target = currentTarget();
+  leaveTable();
+  setBusy(true, mayWrite);
+  update($("#result h2"), database ? `${title} ${database}` : "Result");
+  showOutcome("Running…");
+
   try {
-    const response = await fetch(new URL("status", location.origin + location.pathname), { signal: AbortSignal.timeout(STATUS_TIMEOUT_MS) });
-    if (!response.ok) throw new Error(await response.text());
-    const status = await response.json();
-    if (!$("#database").value) showDatabases(status);
+    await requireDatabase(target, own.signal);
+    await work(target, own.signal);
   } catch (error) {
-    if (!$("#database").value) $("#tables").replaceChildren(el("p", "none bad", `The node has not answered (${error.message.trim()}). Trying again…`));
+    if (running !== own) return;
+    const isCancelled = own.signal.aborted && !(error instanceof NodeError);
+    const reason = isCancelled ? "Cancelled." : explain(error);
+    if (error.isUnknown) showOutcome(`${UNKNOWN_OUTCOME} ${reason}`, "warn");
+    else showOutcome(mayWrite && !(error instanceof NodeError) ? `${reason} Nothing was changed.` : reason, isCancelled ? "warn" : "bad");
+  } finally {
+    if (running === own) {
+      running = null;
+      setBusy(false);
+      $("#result").scrollIntoView({ block: "nearest" });
+    }
   }
-
-  if (!$("#database").value) setTimeout(listDatabases, STATUS_PAUSE_MS);
 }
 
-function showDatabases({ databases, database_count, tls, console: { key_file } }) {
-  const names = (databases ?? []).map(({ name }) => new Option(plain(name), name));
-  $("#database").replaceChildren(...names.length ? names : [new Option("none", "")], new Option("Another…", ""));
+async function query(target, sql, isReadOnly, signal) {
+  const started = performance.now();
+  try {
+    showResult(await run(target, sql, { isReadOnly, timeout: STATEMENT_TIMEOUT_MS, signal }), started);
+  } catch (error) {
+    if (error.code === "SQLITE_READONLY" && isReadOnly) throw new NodeError("This statement writes, and the page is read-only. Switch off “Read-only” to run it.");
+    throw error;
+  }
+}
 
-  $("#unlisted").hidden = !(database_count > names.length);
-  $("#unlisted").textContent = `The list has ${names.length} of ${count(database_count ?? 0, "database")}. Choose “Another…” at its end to name one.`;
-  keyFile = key_file;
-  $("#login").hidden = !tls && !keyFile;
-  if (keyFile) {
+async function write(target, sql, signal) {
+  signal.throwIfAborted();
+
+  // A reload during the write finds it in the draft.
+  const started = performance.now(), own = written = { database: target.database, sql, isAnswered: false };
+  saveDraft();
+
+  try {
+    showResult(await run(target, sql, { isReadOnly: false, mayWrite: true, timeout: STATEMENT_TIMEOUT_MS, signal }), started, true);
+    own.isAnswered = true;
+  } catch (error) {
+    error.isUnknown = !(error instanceof NodeError);
+    own.isAnswered = !error.isUnknown;
+    // `OR FAIL` keeps the rows before the one that violates a constraint.
+    if (own.isAnswered && error.code !== "SQLITE_CONSTRAINT") written = null;
+    if (error.code === "SQLITE_BUSY") error.message += `. ${await describeHolder(target, signal)}`;
+    throw error;
+  } finally {
+    saveDraft();
+    listTables();
+  }
+}
+
+function runStatement(isConfirmed) {
+  const sql = $("#sql").value, isReadOnly = $("#readonly").checked;
+  if (running) return;
+
+  // The second click of a double click comes after the first write has ended. No pause tells it
+  // from a wish to write again, so that takes another button.
+  const isRepeat = written?.database === database && written.sql.trim() === sql.trim();
+  if (isRepeat && !isReadOnly && !isConfirmed) {
+    $("#repeat").hidden = false;
+    return;
+  }
+  if (!isRepeat) written = null;
+
+  return act("Result in", async (target, signal) => {
+    const mayWrite = !isReadOnly && !(await describe(target, sql, signal)).result?.is_readonly;
+    await (mayWrite ? write(target, sql, signal) : query(target, sql, isReadOnly, signal));
+  }, !isReadOnly);
+}
+
+function showPlan() {
+  const sql = `EXPLAIN QUERY PLAN ${$("#sql").value}`;
+  return act("Plan in", async (target, signal) => {
+    const { result, error } = await describe(target, sql, signal);
+    if (error) throw error;
+    // SQLite plans for NULL as for a parameter whose value it does not know.
+    const { rows } = await run(target, sql, { args: result.params.map(() => null), signal });
+
+    const depths = new Map();
+    const lines = rows.map(([id, parent, , detail]) => {
+      depths.set(id.value, (depths.get(parent.value) ?? -1) + 1);
+      return el("tr", "", el("td", "", "    ".repeat(depths.get(id.value)) + detail.value));
+    });
+    showOutcome(lines.length ? "Query plan" : "This statement has no query plan.", "", el("table", "", ...lines));
+  });
+}
+
+// ---- Tables
+
+function showTable(name, button) {
+  // The user's own text stays.
+  if (!$("#sql").value.trim() || $("#sql").value === suggested) $("#sql").value = suggested = `SELECT * FROM ${quoted(name)} LIMIT ${FIRST_ROWS}`;
+
+  act(`First rows of ${name} in`, async (target, signal) => {
+    const [columns, indexes] = await Promise.all([COLUMNS, INDEXES].map(sql => run(target, sql, { args: [name], signal })));
+    update($("#structure h2"), `Columns of ${name}`);
+    $("#columns").replaceChildren(table(columns, "The table no longer exists."));
+    $("#indexes").replaceChildren(table(indexes, "It has no index."));
+    $("#structure").hidden = false;
+    await query(target, `SELECT * FROM ${quoted(name)} AS _dqlite_console LIMIT ${FIRST_ROWS}`, true, signal);
+  });
+  button.setAttribute("aria-current", "true");
+}
+
+function leaveTable() {
+  $("#structure").hidden = true;
+  $("#tables [aria-current]")?.removeAttribute("aria-current");
+}
+
+const sayOfTables = (text, kind = "") => update($("#tables"), el("p", `none ${kind}`, text));
+
+async function listTables() {
+  listing?.abort();
+  const own = listing = new AbortController(), target = currentTarget();
+  if (!database) return sayOfTables("This node has no database yet.");
+  if (!$("#login").hidden && !target.credential) return sayOfTables(`Enter ${access.keyFile ? `the key from ${access.keyFile}` : "a credential"} to see the tables.`);
+
+  try {
+    const { rows, isCut } = await run(target, TABLES, { signal: own.signal });
+    if (!rows.length) await requireDatabase(target, own.signal);
+    if (listing !== own) return;
+    if (!rows.length) return sayOfTables("This database has no table.");
+
+    $("#tables").replaceChildren(...rows.map(([{ value: name }, { value: type }]) => {
+      const button = el("button", "", name, type === "view" ? el("small", "", "view") : "");
+      button.addEventListener("click", () => showTable(name, button));
+      return button;
+    }), isCut ? el("p", "none", "There are more.") : "");
+  } catch (error) {
+    if (listing !== own) return;
+    const isPassing = !(error instanceof NodeError) || /^DQLITE_(UNAVAILABLE|SESSION|OUTCOME)/.test(error.code);
+    sayOfTables(explain(error) + (isPassing ? " – Trying again…" : ""), "bad");
+    if (isPassing) setTimeout(() => listing === own && listTables(), PAUSE_MS);
+  }
+}
+
+// ---- Databases
+
+// What was allowed for one database or credential must not carry over to the next.
+function changeTarget() {
+  running?.abort();
+  running = shown = null;
+  setBusy(false);
+  $("#readonly").checked = $("#result").hidden = true;
+  leaveTable();
+
+  // The former tables must not stay while the node waits for a leader.
+  sayOfTables("Asking the node…");
+  listTables();
+}
+
+function choose(name) {
+  database = name.toWellFormed();
+  $("#search").value = "";
+  $("#matches").replaceChildren();
+  showDatabases();
+  saveDraft();
+  changeTarget();
+}
+
+function showDatabases() {
+  const names = listed?.databases.map(one => one.name) ?? [];
+  if (!names.includes(database) && (database || !names.length)) names.unshift(database);
+
+  // A spare lists no database, so the user may also name one.
+  const options = [...names.map(name => new Option(plain(name || "none"), name)), new Option("Another…", "")];
+  update($("#database"), ...options);
+  $("#database").value = database;
+
+  $("#search").hidden = !(listed?.total > MAX_MATCHES);
+  $("#search").placeholder = `Search ${count(listed?.total ?? 0, "database")}`;
+  update($("#target"), ` is off: writes go to ${database}`);
+}
+
+async function searchDatabases() {
+  const text = $("#search").value;
+  const choice = ({ name }) => {
+    const button = el("button", "", name);
+    button.addEventListener("click", () => choose(name));
+    return button;
+  };
+
+  let content;
+  try {
+    const { databases, found } = await findDatabases(text);
+    const rest = found > MAX_MATCHES ? `and ${found - MAX_MATCHES} more` : found ? "" : "No name contains that text.";
+    content = [...databases.slice(0, MAX_MATCHES).map(choice), el("small", "", rest)];
+  } catch (error) {
+    content = [el("small", "bad", explain(error))];
+  }
+  if (text === $("#search").value) $("#matches").replaceChildren(...text ? content : []);
+}
+
+function showLogin({ tls, console: { key_file } }) {
+  access = { keyFile: key_file };
+  $("#login").hidden = !tls && !key_file;
+  if (key_file) {
     $("#login b").textContent = "Key";
     $("#credential").placeholder = "from the data directory";
   }
   listTables();
 }
 
+// Follows the list of databases, and so also notices a node that no longer answers.
+async function watchNode() {
+  try {
+    const [status, found] = await Promise.all([access ? null : get("status"), findDatabases("")]);
+    listed = found;
+    if (status) showLogin(status);
+    // The list must not change while the user moves through it.
+    if (!database && found.total) choose(found.databases[0].name);
+    else if (!$("#database").matches(":focus")) showDatabases();
+    $("#trouble").hidden = true;
+    document.title = "Query · dqlite";
+  } catch (error) {
+    if (!(error instanceof Trouble)) throw error;
+    update($("#trouble"), explain(error), error.isRefusal ? "" : " Check that the node runs, or open the console of another member.");
+    $("#trouble").hidden = false;
+    document.title = `${error.title} · Query`;
+  } finally {
+    setTimeout(watchNode, PAUSE_MS);
+  }
+}
+
 function start() {
   document.title = "Query · dqlite";
-  $("#run").addEventListener("click", runStatement);
+  $("#run").addEventListener("click", () => runStatement(false));
+  $("#repeat button").addEventListener("click", () => runStatement(true));
   $("#plan").addEventListener("click", showPlan);
   $("#cancel").addEventListener("click", () => running?.abort());
   $("#download").addEventListener("click", download);
   $("#credential").addEventListener("input", changeTarget);
+  $("#search").addEventListener("input", searchDatabases);
   $("#database").addEventListener("change", () => {
-    if ($("#database").lastChild.selected) askForDatabase();
-    changeTarget();
+    const name = $("#database").lastChild.selected ? prompt("Name of the database") : $("#database").value;
+    if (name) choose(name);
+    else showDatabases();
+  });
+  $("#editor").addEventListener("input", () => {
+    $("#repeat").hidden = true;
+    saveDraft();
   });
   $("#sql").addEventListener("keydown", event => {
-    if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) $("#run").click();
+    if (event.key !== "Enter" || !(event.ctrlKey || event.metaKey)) return;
+    event.preventDefault();
+    if (!event.repeat) runStatement(false);
   });
-  listDatabases();
+  // Back may show this very page again, with all its state.
+  addEventListener("pagehide", () => {
+    $("#readonly").checked = $("#repeat").hidden = true;
+    saveDraft();
+  });
+
+  loadDraft();
+  showDatabases();
+  if (written && !written.isAnswered) {
+    update($("#result h2"), `Last write in ${written.database}`);
+    showOutcome(UNKNOWN_OUTCOME, "warn");
+  }
+  watchNode();
 }
 start();
