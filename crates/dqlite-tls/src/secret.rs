@@ -14,7 +14,8 @@ use std::path::PathBuf;
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType,
-    ExtendedKeyUsagePurpose as Usage, IsCa, Issuer, KeyPair, KeyUsagePurpose, PKCS_ED25519,
+    ExtendedKeyUsagePurpose as Usage, IsCa, Issuer, KeyPair, KeyUsagePurpose,
+    PKCS_ECDSA_P256_SHA256, PKCS_ED25519,
 };
 use ring::hkdf::{self, HKDF_SHA256};
 use ring::rand::{SecureRandom as _, SystemRandom};
@@ -143,7 +144,8 @@ impl Secret {
             return credential.files(trusted);
         }
         let issuer = Issuer::new(authority(), authority_key(&self.0[0])?);
-        let key = KeyPair::generate_for(&PKCS_ED25519).map_err(unusable)?;
+        // A node shows this certificate to the users of its console, and browsers lack Ed25519.
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(unusable)?;
         let own = certificate().signed_by(&key, &issuer).map_err(unusable)?;
         Ok(Files::new(trusted)
             .with_identity(
