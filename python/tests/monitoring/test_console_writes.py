@@ -288,9 +288,19 @@ def test_page_follows_the_loss_and_return_of_the_quorum(visit, tmp_path, until):
         page = logged_in(visit(f"http://{admin}/query"))
         page.shows("#database", "tenant-124")
 
+        # The follower would send a query again whose first rows have not reached the page.
+        page.browser.execute_script("""
+            const fetch = window.fetch;
+            window.fetch = async (url, options) => {
+                const response = await fetch(url, options);
+                window.hasRows ||= options.body?.includes("RECURSIVE");
+                return response;
+            };
+        """)
+        page.start(NUMBERS + "SELECT zeroblob(5000) FROM n WHERE i < 200")
+        until(lambda: page.browser.execute_script("return window.hasRows"))
+
         # Of two members only one votes, so the quorum ends with it.
-        page.start(ENDLESS)
-        active_session(leader.address, until)
         os.kill(leader.pid, signal.SIGKILL)
         outcome = page.outcome()
         assert "has not finished, and has changed nothing" in outcome
