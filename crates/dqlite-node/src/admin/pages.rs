@@ -28,7 +28,8 @@ const MAX_SESSIONS: usize = 50;
 
 /// The loop of the node sends a sign of life every second. After this time it hangs.
 const MAX_SILENCE: Duration = Duration::from_secs(30);
-const PATHS: &str = "/ /query /livez /readyz /leader /status /metrics /events /activity /databases\n";
+const PATHS: &str =
+    "/ /query /livez /readyz /leader /status /metrics /events /activity /databases\n";
 
 pub(super) type Page = Response<Full<Bytes>>;
 
