@@ -56,7 +56,7 @@ impl CpuWaits {
 
 /// Warns once of each shortage that begins, for as long as the node runs.
 pub(super) async fn run(node: Arc<NodeContext>) {
-    let (state, memory) = (&node.state, SystemMemory::find());
+    let state = &node.state;
     let (mut known, mut cpu_waits) = (Shortages::new(), CpuWaits::new());
     loop {
         sleep(until_next(INTERVAL)).await;
@@ -71,7 +71,7 @@ pub(super) async fn run(node: Arc<NodeContext>) {
         }
 
         let percent = MEMORY_PERCENTS[usize::from(known.contains_key("memory_short"))];
-        if let Some(usage) = memory.usages().find(|it| it.exceeds(percent)) {
+        if let Some(usage) = SystemMemory::find().usages().find(|it| it.exceeds(percent)) {
             found.insert("memory_short", lack_of_memory(usage));
         }
 

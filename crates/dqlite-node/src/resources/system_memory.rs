@@ -3,28 +3,13 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The names in a control group of one version.
-#[derive(Debug)]
-struct Files {
-    root: &'static str,
-    limit: &'static str,
-    usage: &'static str,
-    /// The lines of `memory.stat` with the cache of files, which Linux frees before it kills.
-    cache: [&'static str; 2],
-}
+const CONTROL_GROUPS: &str = "/sys/fs/cgroup";
 
-const VERSION_1: Files = Files {
-    root: "/sys/fs/cgroup/memory",
-    limit: "memory.limit_in_bytes",
-    usage: "memory.usage_in_bytes",
-    cache: ["total_active_file", "total_inactive_file"],
-};
-const VERSION_2: Files = Files {
-    root: "/sys/fs/cgroup",
-    limit: "memory.max",
-    usage: "memory.current",
-    cache: ["active_file", "inactive_file"],
-};
+#[derive(Clone, Copy, Debug)]
+enum Version {
+    One,
+    Two,
+}
 
 #[derive(Debug)]
 pub(crate) struct SystemMemory {
@@ -36,10 +21,11 @@ pub(crate) struct SystemMemory {
 #[derive(Debug)]
 struct Group {
     directory: PathBuf,
-    files: &'static Files,
+    version: Version,
 }
 
-/// The memory that all programs of a machine or a container use, without the cache of files.
+/// The memory that all programs of a machine or a container use, without what Linux frees before
+/// it kills: its caches of files, names and inodes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Usage {
     pub(crate) place: &'static str,
@@ -48,12 +34,17 @@ pub(crate) struct Usage {
 }
 
 impl SystemMemory {
+    /// Reads the present limits. They can change, and the process can move to another group.
     pub(crate) fn find() -> Self {
         let machine_bytes = meminfo_bytes(&read("/proc/meminfo"), "MemTotal:");
+        let groups = groups_in(&read("/proc/self/cgroup"), Path::new(CONTROL_GROUPS));
+        Self::of(machine_bytes, groups)
+    }
 
+    fn of(machine_bytes: Option<u64>, all_groups: Vec<Group>) -> Self {
         let mut groups = Vec::new();
-        for group in groups_in(&read("/proc/self/cgroup")) {
-            if let Some(limit) = group.number(group.files.limit)
+        for group in all_groups {
+            if let Some(limit) = group.limit()
                 && machine_bytes.is_none_or(|total| limit < total)
             {
                 groups.push((group, limit));
@@ -72,7 +63,13 @@ impl SystemMemory {
     }
 
     pub(crate) fn usages(&self) -> impl Iterator<Item = Usage> {
-        let of_groups = self.groups.iter().filter_map(|(group, _)| group.usage());
+        let of_groups = self.groups.iter().filter_map(|(group, limit_bytes)| {
+            Some(Usage {
+                place: "container",
+                used_bytes: group.used_bytes()?,
+                limit_bytes: *limit_bytes,
+            })
+        });
         of_groups.chain(self.machine_usage())
     }
 
@@ -94,18 +91,45 @@ impl Usage {
 }
 
 impl Group {
-    fn usage(&self) -> Option<Usage> {
-        let statistics = read(self.directory.join("memory.stat"));
-        let mut used_bytes = self.number(self.files.usage)?;
-        for name in self.files.cache {
-            used_bytes = used_bytes.saturating_sub(number_after(&statistics, name)?);
+    fn limit(&self) -> Option<u64> {
+        match self.version {
+            // Above `memory.high`, Linux slows the group until raft's timers fail. The text `max`
+            // is no limit.
+            Version::Two => {
+                let limits = ["memory.max", "memory.high"].map(|file| self.number(file));
+                limits.into_iter().flatten().min()
+            }
+            // Only the root has this file. It has no limit, and its statistics can be slow to read.
+            Version::One if self.directory.join("release_agent").exists() => None,
+            // This limit includes those of the ancestors, which a container cannot see.
+            Version::One => number_after(&self.statistics(), "hierarchical_memory_limit"),
         }
+    }
 
-        Some(Usage {
-            place: "container",
-            used_bytes,
-            limit_bytes: self.number(self.files.limit)?,
-        })
+    fn used_bytes(&self) -> Option<u64> {
+        let statistics = self.statistics();
+        let sum = |names: [&str; 3]| -> u64 {
+            let lines = names.map(|name| number_after(&statistics, name));
+            lines.into_iter().flatten().sum()
+        };
+
+        match self.version {
+            Version::Two => {
+                let reclaimable = sum(["active_file", "inactive_file", "slab_reclaimable"]);
+                Some(self.number("memory.current")?.saturating_sub(reclaimable))
+            }
+            // This version does not tell which memory of the kernel is reclaimable, so none of it
+            // counts. The files of a tmpfs are on the lists of anonymous memory.
+            Version::One => Some(sum([
+                "total_active_anon",
+                "total_inactive_anon",
+                "total_unevictable",
+            ])),
+        }
+    }
+
+    fn statistics(&self) -> String {
+        read(self.directory.join("memory.stat"))
     }
 
     fn number(&self, file: &str) -> Option<u64> {
@@ -132,7 +156,7 @@ fn number_after(text: &str, name: &str) -> Option<u64> {
 
 /// The control groups of a process, in versions 1 and 2. A limit of a group also counts for the
 /// groups in it.
-fn groups_in(listing: &str) -> Vec<Group> {
+fn groups_in(listing: &str, mounts: &Path) -> Vec<Group> {
     let mut groups = Vec::new();
     for line in listing.lines() {
         let mut parts = line.splitn(3, ':');
@@ -140,15 +164,17 @@ fn groups_in(listing: &str) -> Vec<Group> {
         else {
             continue;
         };
-        let files = match controllers {
-            "" => &VERSION_2,
-            _ if controllers.split(',').any(|one| one == "memory") => &VERSION_1,
+        let (version, root) = match controllers {
+            "" => (Version::Two, mounts.to_owned()),
+            _ if controllers.split(',').any(|one| one == "memory") => {
+                (Version::One, mounts.join("memory"))
+            }
             _ => continue,
         };
 
         for path in Path::new(path.trim_start_matches('/')).ancestors() {
-            let directory = Path::new(files.root).join(path);
-            groups.push(Group { directory, files });
+            let directory = root.join(path);
+            groups.push(Group { directory, version });
         }
     }
     groups
@@ -158,44 +184,61 @@ fn groups_in(listing: &str) -> Vec<Group> {
 mod tests {
     use super::*;
 
+    fn write(mounts: &Path, files: &[(&str, &str)]) {
+        for (name, text) in files {
+            let path = mounts.join(name);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, text).unwrap();
+        }
+    }
+
+    fn memory_of(listing: &str, mounts: &Path) -> SystemMemory {
+        SystemMemory::of(Some(9000), groups_in(listing, mounts))
+    }
+
     #[test]
-    fn limits_of_containers_are_found() {
-        let files = |text| -> Vec<String> {
-            let path = |it: Group| it.directory.join(it.files.limit).display().to_string();
-            groups_in(text).into_iter().map(path).collect()
-        };
-        assert_eq!(
-            files("0::/pod/node\n"),
-            [
-                "/sys/fs/cgroup/pod/node/memory.max",
-                "/sys/fs/cgroup/pod/memory.max",
-                "/sys/fs/cgroup/memory.max"
-            ]
-        );
-        assert_eq!(
-            files("5:cpu,cpuacct:/x\n4:memory:/\n"),
-            ["/sys/fs/cgroup/memory/memory.limit_in_bytes"]
-        );
+    fn lowest_limit_of_a_group_and_its_ancestors_counts() {
+        let mounts = tempfile::tempdir().unwrap();
+        for (file, text, limit) in [
+            ("pod/node/memory.max", "max\n", 9000),
+            ("pod/node/memory.high", "max\n", 9000),
+            ("pod/node/memory.max", "5000\n", 5000),
+            ("pod/node/memory.high", "4000\n", 4000),
+            ("pod/memory.high", "3000\n", 3000),
+            ("memory.max", "2000\n", 2000),
+            ("memory.max", "max\n", 3000),
+        ] {
+            write(mounts.path(), &[(file, text)]);
+            let memory = memory_of("0::/pod/node\n", mounts.path());
+            assert_eq!(memory.limit(), Some(limit), "{file}");
+        }
+
         let meminfo = "MemTotal:       2048 kB\n";
         assert_eq!(meminfo_bytes(meminfo, "MemTotal:"), Some(2 << 20));
     }
 
     #[test]
-    fn cache_of_files_does_not_fill_a_container() {
-        let directory = tempfile::tempdir().unwrap();
-        for (name, text) in [
-            ("memory.max", "1000\n"),
-            ("memory.current", "990\n"),
-            ("memory.stat", "anon 9\ninactive_file 100\nactive_file 40\n"),
-        ] {
-            fs::write(directory.path().join(name), text).unwrap();
-        }
+    fn caches_of_the_kernel_do_not_fill_a_container() {
+        // In version 1, a container has its own group at the root of the mount.
+        let mounts = tempfile::tempdir().unwrap();
+        let of_version_1 = "hierarchical_memory_limit 1000\ntotal_inactive_anon 300\n\
+             total_active_anon 200\ntotal_inactive_file 100\ntotal_unevictable 50\n";
+        let of_version_2 = "anon 500\ninactive_file 100\nactive_file 40\nslab_reclaimable 300\n\
+             slab_unreclaimable 50\n";
+        write(
+            mounts.path(),
+            &[
+                ("memory/memory.stat", of_version_1),
+                ("memory/memory.usage_in_bytes", "990\n"),
+                ("memory.max", "1000\n"),
+                ("memory.current", "990\n"),
+                ("memory.stat", of_version_2),
+            ],
+        );
 
-        let group = Group {
-            directory: directory.path().to_owned(),
-            files: &VERSION_2,
-        };
-        let usage = group.usage().unwrap();
-        assert!(usage.exceeds(85) && !usage.exceeds(86));
+        for listing in ["5:cpu,cpuacct:/x\n4:memory:/docker/1f\n", "0::/\n"] {
+            let usage = memory_of(listing, mounts.path()).usages().next().unwrap();
+            assert_eq!((usage.used_bytes, usage.limit_bytes), (550, 1000));
+        }
     }
 }
