@@ -25,6 +25,11 @@ pub trait Host: Debug + Send + Sync + 'static {
     /// The option `http_drops_keep_rows`.
     fn drops_keep_rows(&self) -> bool;
 
+    /// The memory that the node may use now.
+    fn memory_limit(&self) -> Option<u64> {
+        None
+    }
+
     /// The certificates of the cluster. Without them, requests need no token.
     fn tls(&self) -> Option<&Tls>;
 

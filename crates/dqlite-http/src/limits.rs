@@ -21,7 +21,7 @@ pub(crate) const MAX_RESPONSE_BYTES: usize = 64 << 20;
 /// What the bodies and the responses of all requests may have together. The holders of write
 /// locks have one more body.
 pub(crate) const MAX_ALL_BODIES_BYTES: usize = 2 * MAX_BODY_BYTES;
-pub(crate) const MAX_ALL_RESPONSES_BYTES: usize = 4 * MAX_RESPONSE_BYTES;
+const MAX_ALL_RESPONSES_BYTES: usize = 4 * MAX_RESPONSE_BYTES;
 /// A body or a response up to this size does not count there, so large ones cannot keep it out.
 pub(crate) const SMALL_BYTES: usize = 128 << 10;
 
@@ -30,3 +30,11 @@ pub(crate) const MAX_STEPS: usize = 100_000;
 pub(crate) const MAX_CONDITION_DEPTH: usize = 32;
 pub(crate) const MAX_STORED_TEXTS: usize = 1024;
 pub(crate) const MAX_STORED_BYTES: usize = 1 << 20;
+
+/// What the responses may have together on a node with this memory limit. One always fits.
+pub(crate) fn all_responses_bytes(memory_limit: Option<u64>) -> usize {
+    let quarter = memory_limit.and_then(|limit| usize::try_from(limit / 4).ok());
+    quarter
+        .unwrap_or(usize::MAX)
+        .clamp(MAX_RESPONSE_BYTES, MAX_ALL_RESPONSES_BYTES)
+}

@@ -2,6 +2,7 @@
 
 use std::fmt::Debug;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use dqlite_proto::Bytes;
 use hyper::StatusCode;
@@ -41,7 +42,10 @@ pub(crate) struct OwnedTask<T>(pub(crate) JoinHandle<T>);
 
 /// Bytes that all requests share.
 #[derive(Clone, Debug)]
-pub(crate) struct Budget(Arc<Semaphore>);
+pub(crate) struct Budget {
+    free: Arc<Semaphore>,
+    size: Arc<AtomicUsize>,
+}
 
 /// The part of a budget that one buffer has. It is free again when this is dropped.
 #[derive(Debug)]
@@ -101,7 +105,19 @@ pub(crate) fn is_short(answer: &Result<Reply, Refusal>) -> bool {
 
 impl Budget {
     pub(crate) fn new(bytes: usize) -> Self {
-        Self(Arc::new(Semaphore::new(bytes)))
+        Self {
+            free: Arc::new(Semaphore::new(bytes)),
+            size: Arc::new(bytes.into()),
+        }
+    }
+
+    /// Only free bytes can go, so a budget may need further calls to shrink. One task calls this.
+    pub(crate) fn resize(&self, bytes: usize) {
+        let size = self.size.load(Ordering::Relaxed);
+        let added = bytes.saturating_sub(size);
+        let removed = self.free.forget_permits(size.saturating_sub(bytes));
+        self.free.add_permits(added);
+        self.size.store(size + added - removed, Ordering::Relaxed);
     }
 
     pub(crate) fn share(&self) -> Share {
@@ -118,14 +134,16 @@ impl Share {
         let Some(missing) = self.missing_for(bytes) else {
             return true;
         };
-        let more = Arc::clone(&self.budget.0).try_acquire_many_owned(missing);
+        let more = Arc::clone(&self.budget.free).try_acquire_many_owned(missing);
         more.map(|more| self.add(more)).is_ok()
     }
 
     /// Waits until the budget has room for a buffer of this size.
     pub(crate) async fn wait_for(&mut self, bytes: usize) {
         if let Some(missing) = self.missing_for(bytes) {
-            let more = Arc::clone(&self.budget.0).acquire_many_owned(missing).await;
+            let more = Arc::clone(&self.budget.free)
+                .acquire_many_owned(missing)
+                .await;
             self.add(more.expect("a budget is never closed"));
         }
     }

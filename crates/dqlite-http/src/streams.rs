@@ -17,7 +17,7 @@ use crate::caller::{Asked, Call, CallResult, Caller, Stay, Waiter};
 use crate::error::Refusal;
 use crate::host::Host;
 use crate::json;
-use crate::limits::MAX_ALL_RESPONSES_BYTES;
+use crate::limits::all_responses_bytes;
 use crate::metrics::Metrics;
 use crate::output::{Head, Output};
 use crate::parked::Parked;
@@ -55,13 +55,15 @@ impl Streams {
             drops_keep_rows: host.drops_keep_rows(),
             parked: Parked::new(max_streams, Arc::clone(&metrics)),
             pool: Pool::new(max_streams),
+            responses: Budget::new(all_responses_bytes(host.memory_limit())),
             host,
             metrics,
-            responses: Budget::new(MAX_ALL_RESPONSES_BYTES),
         }
     }
 
     pub(crate) fn expire(&self) {
+        self.responses
+            .resize(all_responses_bytes(self.host.memory_limit()));
         self.pool.close_idle();
         self.parked.expire(self.pool.is_exhausted());
     }

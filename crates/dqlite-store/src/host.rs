@@ -29,11 +29,14 @@ pub trait Host: Send + Sync + 'static {
         None
     }
 
-    /// Changes the memory that is granted to the statements of one session. Returns false if the
-    /// session may not have that much. A smaller grant is never refused.
-    fn resize_grant(&self, _old_bytes: u64, _new_bytes: u64) -> bool {
+    /// Grants more memory to the statements of one session. Returns false if the session may not
+    /// have that much. The host may wait for other sessions to return theirs.
+    fn grow_grant(&self, _request: &GrantRequest<'_>) -> bool {
         true
     }
+
+    /// Takes a part of a grant back, or all of it.
+    fn shrink_grant(&self, _old_bytes: u64, _new_bytes: u64) {}
 
     /// Lets the allocation of a transaction grow to `bytes`, if the disks have room for its entry
     /// and its checkpoint. The store asks for each written page, so the usual call must be cheap.
@@ -121,6 +124,18 @@ pub trait Host: Send + Sync + 'static {
     /// Waits while the next piece of a draft would take the room of small commits, or would leave a
     /// follower behind. The wait has a deadline, and ends with the interrupt.
     fn pace_draft(&self, _interrupt: &dyn Interrupt) {}
+}
+
+/// What a session asks of [`Host::grow_grant`].
+pub struct GrantRequest<'a> {
+    /// The grant that the session has.
+    pub old_bytes: u64,
+    /// The grant that it needs.
+    pub new_bytes: u64,
+    /// True if its statement writes, or is part of a transaction that has written.
+    pub is_writing: bool,
+    /// Returns false once the statement must not wait any longer.
+    pub may_wait: &'a dyn Fn() -> bool,
 }
 
 /// A wait that fails at its end: that of a writer for the lock, or a drain.

@@ -100,12 +100,13 @@ pub use crate::format::entry::{
 };
 pub use crate::format::snapshot::Snapshot;
 pub use crate::format::trailer::{MAX_RECEIPT_REPLY_BYTES, Receipt};
-pub use crate::host::{DiskClaim, Host, Interrupt, TimedWait};
+pub use crate::host::{DiskClaim, GrantRequest, Host, Interrupt, TimedWait};
 pub use crate::page::pool::{
     PAGE_BYTES, Page, PageBuffer, prepare_chunks_with, release_free_pages,
 };
 pub use crate::sqlite::authorizer::{Action, ClientAuthorizer};
 pub use crate::sqlite::functions::{add_functions, built_in_function, is_own_function};
+pub use crate::sqlite::limits::memory::Charge;
 #[cfg(target_os = "linux")]
 pub use crate::sqlite::limits::temporary_file::{set_data_directory, with_temporary_directory};
 pub use crate::sqlite::limits::{THREAD_STACK_BYTES, Violation, has_violation};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::io;
 use std::ops::Bound;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -131,6 +131,8 @@ pub struct Store {
 /// The part of the store that connections keep.
 pub(crate) struct Shared {
     pub(crate) settings: Settings,
+    /// The threshold of the settings, or a lower one.
+    threshold_bytes: AtomicU64,
     pub(crate) host: Arc<dyn Host>,
     pub(crate) page_file: Arc<PageFile>,
     /// Locked before the lock of any database.
@@ -173,6 +175,7 @@ impl Store {
         };
 
         let shared = Shared {
+            threshold_bytes: settings.page_file_threshold_bytes.into(),
             settings,
             host,
             page_file: Arc::clone(&page_file),
@@ -193,6 +196,14 @@ impl Store {
             repair_rounds: AtomicU64::new(0),
             counted_pages: Mutex::default(),
         }
+    }
+
+    /// Lowers [`Settings::page_file_threshold_bytes`]. It never rises, because a transaction that
+    /// has spilled counts on the page file.
+    pub fn lower_page_file_threshold(&self, bytes: u64) {
+        self.shared
+            .threshold_bytes
+            .fetch_min(bytes, Ordering::Relaxed);
     }
 
     /// The committed bytes of the first databases that have pages or were opened for writing.
@@ -520,8 +531,8 @@ impl Shared {
             || (self.exceeds_threshold(bytes) && self.host.may_begin_page_file(bytes))
     }
 
-    pub(crate) const fn exceeds_threshold(&self, bytes: u64) -> bool {
-        bytes > self.settings.page_file_threshold_bytes
+    pub(crate) fn exceeds_threshold(&self, bytes: u64) -> bool {
+        bytes > self.threshold_bytes.load(Ordering::Relaxed)
     }
 
     /// A copy of the list, so that the caller does not work under the lock of the catalog.

@@ -209,7 +209,8 @@ impl Relay {
 
         let mut share = self.responses.share();
         let receiving = async {
-            let size = link.next_size().await?.min(MAX_PART_BYTES);
+            // The budget of a small node has no more than that.
+            let size = link.next_size().await?.min(MAX_RESPONSE_BYTES);
             while !share.grow_to(size) {
                 sleep(CHECK_INTERVAL).await;
             }

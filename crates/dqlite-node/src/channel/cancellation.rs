@@ -158,7 +158,7 @@ impl State {
     }
 
     fn read_ahead(&mut self) -> Result<(), Closed> {
-        while self.input.unread().len() < MAX_READ_AHEAD_BYTES {
+        while self.may_read_ahead(MAX_READ_AHEAD_BYTES) {
             match self.read(usize::MAX, Wait::No) {
                 Ok(1..) => {}
                 read if would_block(&read) => return Ok(()),

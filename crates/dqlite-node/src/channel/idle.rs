@@ -26,11 +26,37 @@ impl State {
         } else {
             usize::MAX
         };
+        self.wait_for_bytes(client, is_between, most, begun, None)
+    }
+
+    /// Waits for up to `most` bytes of a request that has been silent since `begun`. At `pause`,
+    /// it returns without any.
+    pub(super) fn wait_for_rest(
+        &mut self,
+        client: ClientState,
+        most: usize,
+        begun: Instant,
+        pause: Instant,
+    ) -> Result<(), Closed> {
+        self.wait_for_bytes(client, false, most, begun, Some(pause))
+    }
+
+    fn wait_for_bytes(
+        &mut self,
+        client: ClientState,
+        is_between: bool,
+        most: usize,
+        begun: Instant,
+        pause: Option<Instant>,
+    ) -> Result<(), Closed> {
         let mut now = begun;
         loop {
             let limit = self.limit(client, is_between, begun);
             if let Some(limit) = limit.as_ref().filter(|it| it.deadline <= now) {
                 return Err(self.time_out(limit));
+            }
+            if pause.is_some_and(|it| it <= now) {
+                return Ok(());
             }
             let must_look = client.has_transaction() || self.reader.is_some();
             let look_again = must_look.then(|| now + OPTION_INTERVAL);
@@ -38,6 +64,7 @@ impl State {
                 .map(|it| it.deadline)
                 .into_iter()
                 .chain(look_again)
+                .chain(pause)
                 .min();
             let wait = end.map_or(Wait::Forever, Wait::Until);
             let read = if is_between && now == begun {

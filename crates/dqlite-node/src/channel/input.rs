@@ -1,12 +1,12 @@
 //! The received bytes of a connection: splits them into requests, and finds interrupts. PURE.
 
-use dqlite_proto::{Header, RequestKind};
+use dqlite_proto::{Failure, Header, RequestKind};
 
 pub(super) const HEADER_BYTES: usize = 8;
 /// The size of the buffer while requests are small.
 const SMALL_BYTES: usize = 4 << 10;
 /// A larger buffer is freed when it is empty.
-const KEPT_BYTES: usize = 256 << 10;
+pub(super) const KEPT_BYTES: usize = 256 << 10;
 
 /// A complete request.
 #[derive(Debug, Default)]
@@ -16,6 +16,8 @@ pub(crate) struct Request {
     pub(crate) body: Vec<u8>,
     /// True if the client has interrupted it already.
     pub(crate) is_cancelled: bool,
+    /// Why the node has had no memory for the body, which is empty then.
+    pub(crate) refusal: Option<Failure>,
 }
 
 impl Request {
@@ -29,6 +31,14 @@ impl Request {
             words,
             kind: self.kind,
             schema: self.schema,
+        }
+    }
+
+    /// Frees what must not outlast the answer.
+    pub(super) fn release(&mut self) {
+        self.refusal = None;
+        if self.body.capacity() > KEPT_BYTES {
+            self.body = Vec::new();
         }
     }
 }
@@ -63,12 +73,7 @@ impl Input {
 
     /// Room for more bytes. It grows with what has arrived, not with what a header announces.
     pub(super) fn room(&mut self) -> &mut [u8] {
-        if self.start == self.end {
-            (self.start, self.end) = (0, 0);
-            if self.buffer.len() > KEPT_BYTES {
-                self.buffer = Vec::new();
-            }
-        }
+        self.shrink();
         if self.end == self.buffer.len() {
             self.buffer.copy_within(self.start..self.end, 0);
             (self.start, self.end) = (0, self.end - self.start);
@@ -78,6 +83,17 @@ impl Input {
             }
         }
         &mut self.buffer[self.end..]
+    }
+
+    /// Frees a large buffer that is empty. Returns true if the buffer is small now.
+    pub(super) fn shrink(&mut self) -> bool {
+        if self.start == self.end {
+            (self.start, self.end) = (0, 0);
+            if self.buffer.len() > KEPT_BYTES {
+                self.buffer = Vec::new();
+            }
+        }
+        self.buffer.len() <= KEPT_BYTES
     }
 
     pub(super) const fn filled(&mut self, bytes: usize) {
@@ -95,15 +111,21 @@ impl Input {
         let Some(header) = self.header().filter(|_| self.missing() == 0) else {
             return false;
         };
+        self.take_start(header, request);
+        true
+    }
+
+    /// Moves what has arrived of the next request into `request`. Returns the number of missing
+    /// bytes. The caller must consume exactly those before it looks for another request.
+    pub(super) fn take_start(&mut self, header: Header, request: &mut Request) -> usize {
         self.find_interrupt();
-        if request.body.capacity() > KEPT_BYTES {
-            request.body = Vec::new();
-        }
-        self.unread()[HEADER_BYTES..size(header)].clone_into(&mut request.body);
+        let arrived = size(header).min(self.unread().len());
+        self.unread()[HEADER_BYTES..arrived].clone_into(&mut request.body);
         (request.kind, request.schema) = (header.kind, header.schema);
         request.is_cancelled = self.cancelled > 0;
-        self.consume(size(header));
-        true
+
+        self.consume(arrived);
+        size(header) - arrived
     }
 
     /// The header and the body of the next request, if it is complete.

@@ -10,6 +10,7 @@ mod http;
 mod idle;
 mod input;
 mod keepalive;
+mod large_request;
 mod line;
 mod reader;
 mod sleep;
@@ -30,7 +31,7 @@ use dqlite_store::LockProbe;
 use parking_lot::Mutex;
 
 use self::busy_poll::{BusyPoll, LastActive};
-use self::input::Input;
+use self::input::{Input, KEPT_BYTES};
 use self::keepalive::{Guard, Holders};
 use self::line::Line;
 use self::reader::{CHECK_INTERVAL, LARGE_REPLY_BYTES, SlowReader};
@@ -39,6 +40,8 @@ use self::socket::Patience;
 use self::tcp_options::Probing;
 use crate::config::NodeConfig;
 use crate::config::runtime::RuntimeOptions;
+use crate::resources::memory_budget::MemoryBudget;
+use crate::resources::request_budget::Share;
 use crate::status::counters::{Counters, RefusalReason, add};
 use crate::status::line::LineHandle;
 use crate::status::sessions::Orders;
@@ -159,6 +162,12 @@ struct State {
     line: Line,
     input: Input,
     output: Vec<u8>,
+    /// `None` until the node has a replica.
+    memory: Option<Arc<MemoryBudget>>,
+    /// The memory of the current request, if that is large.
+    share: Option<Share>,
+    /// The memory of `input`, while that is large.
+    read_ahead: Option<Share>,
     /// When the request began that is being answered, and the one with the oldest unsent reply.
     request_begun: Instant,
     unsent_since: Instant,
@@ -209,6 +218,9 @@ impl Channel {
             line,
             input: Input::default(),
             output: Vec::new(),
+            memory: None,
+            share: None,
+            read_ahead: None,
             request_begun: now,
             unsent_since: now,
             is_broken: false,
@@ -238,6 +250,11 @@ impl Channel {
     /// Limits the time of each later request by `statement_timeout`, or else by `default`.
     pub(crate) fn limit_statements(&self, default: Option<Duration>) {
         self.state.lock().timing = Timing::Limited { default };
+    }
+
+    /// Lets large requests wait for this memory.
+    pub(crate) fn limit_requests(&self, memory: &Arc<MemoryBudget>) {
+        self.state.lock().memory = Some(Arc::clone(memory));
     }
 
     /// Lets the channel see whether a slow reader keeps writers waiting.
@@ -274,6 +291,8 @@ impl Channel {
     /// Sends the waiting replies if it is time to, and waits for the next request.
     pub(crate) fn receive(&self, request: &mut Request, client: ClientState) -> Result<(), Closed> {
         let mut state = self.state.lock();
+        request.release();
+        state.release_memory();
         state.computing = Computing::default();
         state.guard.take_if(|_| client != ClientState::Writer);
         if state.settings.is_draining() && state.input.missing() > 0 {
@@ -281,13 +300,21 @@ impl Channel {
         }
         state.check_size()?;
         loop {
-            if !state.input.take(request) {
+            if let Some(header) = state.large_request() {
+                state.receive_large(header, request, client)?;
+            } else if !state.input.take(request) {
                 state.flush()?;
                 state.wait_for_input(client)?;
-            } else if request.kind() != RequestKind::RETURN || state.calls == 0 {
-                // A RETURN that comes after the end of its statement is dropped.
+                state.check_size()?;
+                continue;
+            }
+
+            // A RETURN that comes after the end of its statement is dropped.
+            if request.kind() != RequestKind::RETURN || state.calls == 0 {
                 break;
             }
+            request.release();
+            state.release_memory();
             state.check_size()?;
         }
         state.check_killed()?;
@@ -399,6 +426,14 @@ impl State {
         Err(self.close(code, message.to_owned()))
     }
 
+    /// Returns the memory of the last request to its budgets.
+    fn release_memory(&mut self) {
+        self.share = None;
+        if self.read_ahead.is_some() && self.input.shrink() {
+            self.read_ahead = None;
+        }
+    }
+
     fn check_killed(&mut self) -> Result<(), Closed> {
         let reason = self.orders.kill.get().copied();
         reason.map_or(Ok(()), |reason| Err(self.close_for(reason)))
@@ -416,8 +451,10 @@ impl State {
     fn flush(&mut self) -> Result<(), Closed> {
         let mut output = std::mem::take(&mut self.output);
         let written = self.write(&output);
-        output.clear();
-        self.output = output;
+        if output.capacity() <= KEPT_BYTES {
+            output.clear();
+            self.output = output;
+        }
         written
     }
 
@@ -442,6 +479,8 @@ impl State {
 
     /// Waits beyond `progress_timeout` for a client that lives, and is in nobody's way.
     fn write_large_reply(&mut self, bytes: &[u8]) -> io::Result<()> {
+        // The client may pause for hours. Later requests find its memory by their measurement.
+        self.share = None;
         self.set_probing(Probing::Usual);
         let limit = self.statement_timeout();
         let socket = self.line.socket()?;

@@ -13,6 +13,7 @@
 pub(crate) mod commands;
 mod freshness_probe;
 mod launch;
+mod memory_changes;
 mod new_address;
 pub mod offline_recovery;
 pub mod offline_restore;

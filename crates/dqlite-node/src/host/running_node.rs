@@ -13,6 +13,7 @@ use tokio::time::timeout;
 
 use super::commands::CommandHandler;
 use super::freshness_probe;
+use super::memory_changes;
 use super::shortages;
 use super::step_back::{self, wait_for_readers};
 use super::stop::StopPlan;
@@ -82,6 +83,7 @@ impl<'a> RunningNode<'a> {
         tasks.spawn(freshness_probe::run(Arc::clone(&node)));
         let (disk, state) = (Arc::clone(&node.replica.disk), Arc::clone(&node.state));
         tasks.spawn(disk.watch(node.dir.path().to_owned(), state));
+        tasks.spawn(memory_changes::run(Arc::clone(&node)));
         tasks.spawn(shortages::run(Arc::clone(&node)));
         tasks.spawn(disk_handover::run(Arc::clone(&node)));
         let state = Arc::clone(&node.state);

@@ -37,6 +37,8 @@ pub(crate) struct Machine {
     pub(crate) host: Arc<StoreHost>,
     directory: Arc<dyn Directory>,
     page_file: Arc<PageFile>,
+    /// The sizes by which the log is compacted now.
+    log_sizes: Mutex<Sizes>,
     compresses_snapshots: bool,
     /// Set before the node accepts a stream or a client.
     differences: OnceLock<Differences>,
@@ -90,9 +92,21 @@ impl Machine {
             host,
             directory,
             page_file,
+            log_sizes: Mutex::new(sizes),
             compresses_snapshots: compresses_snapshots(config),
             differences: OnceLock::new(),
         }
+    }
+
+    /// Follows the sizes for a new memory limit.
+    pub(super) fn resize(&self, sizes: Sizes) {
+        self.page_file.resize_cache(sizes.cache_bytes);
+        self.store.lower_page_file_threshold(sizes.threshold_bytes);
+
+        // The reserves on the disk are made for the first sizes, so the log never outgrows those.
+        let first = self.host.sizes;
+        let is_smaller = sizes.disk_reserve_bytes < first.disk_reserve_bytes;
+        *self.log_sizes.lock() = if is_smaller { sizes } else { first };
     }
 
     /// Decides whether the node takes entries with differences. It may do so only if the mark in
@@ -318,7 +332,7 @@ impl StateMachine for Machine {
         } else {
             Data::InMemory(data_bytes)
         };
-        let mut limits = self.host.sizes.compaction(data, disk_limit_bytes);
+        let mut limits = self.log_sizes.lock().compaction(data, disk_limit_bytes);
 
         // An early checkpoint keeps its fallback like any other.
         if self.store.wants_checkpoint() {

@@ -213,6 +213,12 @@ impl Replica {
         Ok((replica, raft_config, environment))
     }
 
+    /// Divides the memory again, after a change of its limit.
+    pub(crate) fn follow_memory_limit(&self, config: &NodeConfig, extra: &ExtraConfig) {
+        let sizes = Sizes::new(config, extra, self.memory.limit());
+        self.machine.resize(sizes);
+    }
+
     /// The members in this node's log.
     pub(crate) fn members(&self) -> Vec<NodeInfo> {
         self.topology().members

@@ -84,8 +84,12 @@ impl dqlite_store::Host for StoreHost {
         self.gate.running_drain()
     }
 
-    fn resize_grant(&self, old_bytes: u64, new_bytes: u64) -> bool {
-        self.memory.resize_grant(old_bytes, new_bytes)
+    fn grow_grant(&self, request: &dqlite_store::GrantRequest<'_>) -> bool {
+        self.memory.grow_grant(request)
+    }
+
+    fn shrink_grant(&self, old_bytes: u64, new_bytes: u64) {
+        self.memory.shrink_grant(old_bytes, new_bytes);
     }
 
     fn has_room(&self, bytes: u64, grows: bool) -> bool {

@@ -5,22 +5,33 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Once, OnceLock};
+use std::time::{Duration, Instant};
 
 use dqlite_raft::memory_advice;
-use dqlite_store::PageFile;
-use parking_lot::Mutex;
+use dqlite_store::{GrantRequest, PageFile};
+use parking_lot::{Condvar, Mutex};
 
+use super::request_budget::RequestBudgets;
 use crate::status::process::anonymous_bytes;
 
 /// The share of the machine's or container's memory that the process never exceeds, in percent.
 const MAX_PERCENT: u64 = 95;
+/// How long a statement waits for the memory of others, and how long if none of them ends.
+const GRANT_TIMEOUT: Duration = Duration::from_mins(1);
+const STANDSTILL_TIMEOUT: Duration = Duration::from_secs(10);
+/// A waiting statement notices an interrupt within this time.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// Queries are many once the grants have this part of the limit. See [`Grants::decide`].
+const CROWD_PARTS: u64 = 8;
 
 /// The memory that the process may use. The default has no limit.
 #[derive(Debug, Default)]
 pub(crate) struct MemoryBudget {
-    limits: Option<Limits>,
+    pub(crate) requests: RequestBudgets,
+    limits: Mutex<Option<Limits>>,
     is_full: AtomicBool,
     grants: Mutex<Grants>,
+    grant_returned: Condvar,
     page_file: OnceLock<Arc<PageFile>>,
 }
 
@@ -28,8 +39,22 @@ pub(crate) struct MemoryBudget {
 #[derive(Debug, Default)]
 struct Grants {
     total: u64,
+    /// The number of sessions with a grant.
+    holders: u64,
+    /// When the last of them has returned all of it.
+    last_end: Option<Instant>,
+    /// The part of the sessions that wait for more.
+    of_waiters: u64,
     /// An estimate of the process's other memory.
     rest: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Decision {
+    Grant,
+    /// The memory may come from other sessions.
+    Wait,
+    Refuse,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,14 +77,22 @@ pub(crate) enum Need {
 impl MemoryBudget {
     /// The budget of a node with this limit, on a machine or in a container with this much memory.
     pub(crate) fn new(limit: Option<u64>, available: Option<u64>) -> Self {
-        Self {
-            limits: limit.map(|limit| Limits::new(limit, available)),
-            ..Self::default()
-        }
+        let budget = Self::default();
+        budget.set_limits(limit, available);
+        budget
+    }
+
+    pub(crate) fn set_limits(&self, limit: Option<u64>, available: Option<u64>) {
+        *self.limits.lock() = limit.map(|limit| Limits::new(limit, available));
+        self.requests.follow(limit);
     }
 
     pub(crate) fn limit(&self) -> Option<u64> {
-        self.limits.map(|limits| limits.lasting)
+        self.limits().map(|limits| limits.lasting)
+    }
+
+    fn limits(&self) -> Option<Limits> {
+        *self.limits.lock()
     }
 
     /// Lets the budget take the memory of this file's cache before it refuses anything.
@@ -86,29 +119,69 @@ impl MemoryBudget {
 
     /// Returns true if the process may use this many more bytes.
     pub(crate) fn has_room(&self, bytes: u64, need: Need) -> bool {
-        let Some(limits) = self.limits else {
+        let Some(limits) = self.limits() else {
             return true;
         };
         self.reclaim(|| limits.allows(anonymous_bytes().unwrap_or(0).saturating_add(bytes), need))
     }
 
-    /// Changes the grant of one session. Returns false if the session may not have that much.
-    pub(crate) fn resize_grant(&self, old: u64, new: u64) -> bool {
+    /// Grants more to one session, if necessary after a wait. Returns false if the session may not
+    /// have that much.
+    pub(crate) fn grow_grant(&self, request: &GrantRequest<'_>) -> bool {
         static FIRST_GRANT: Once = Once::new();
-        let Some(limits) = self.limits else {
+        let Some(limits) = self.limits() else {
+            self.grants.lock().add(request);
             return true;
         };
-        if new <= old {
-            self.grants.lock().total -= old - new;
-            return true;
-        }
         // Memory that a large statement has freed must not count against other writers.
         FIRST_GRANT.call_once(dqlite_raft::release_large_blocks);
-        self.reclaim(|| {
+
+        let begun = Instant::now();
+        loop {
             let mut grants = self.grants.lock();
-            grants.measure(anonymous_bytes().unwrap_or(0));
-            grants.grow(old, new, limits.growth)
-        })
+            match grants.try_to_grow(request, limits) {
+                Decision::Grant => return true,
+                Decision::Refuse => break,
+                Decision::Wait => {}
+            }
+
+            grants.of_waiters += request.old_bytes;
+            self.grant_returned.wait_for(&mut grants, CHECK_INTERVAL);
+            grants.of_waiters -= request.old_bytes;
+            let moved = grants.last_end.map_or(begun, |it| it.max(begun));
+            drop(grants);
+
+            let is_late = begun.elapsed() >= GRANT_TIMEOUT || moved.elapsed() >= STANDSTILL_TIMEOUT;
+            if is_late || !(request.may_wait)() {
+                break;
+            }
+        }
+
+        // The cache goes only now. Queries that take turns would else keep it empty.
+        let is_granted = || self.grants.lock().try_to_grow(request, limits) == Decision::Grant;
+        self.reclaim(is_granted)
+    }
+
+    pub(crate) fn shrink_grant(&self, old_bytes: u64, new_bytes: u64) {
+        let mut grants = self.grants.lock();
+        grants.total -= old_bytes - new_bytes;
+        if new_bytes == 0 {
+            grants.holders -= 1;
+            grants.last_end = Some(Instant::now());
+        }
+        self.grant_returned.notify_all();
+    }
+
+    pub(crate) fn has_grants(&self) -> bool {
+        self.grants.lock().total > 0
+    }
+
+    /// Returns true if the process has used half of what it may use above its limit.
+    pub(crate) fn is_near_ceiling(&self) -> bool {
+        let (Some(limits), Some(resident)) = (self.limits(), anonymous_bytes()) else {
+            return false;
+        };
+        resident > limits.lasting.midpoint(limits.growth)
     }
 
     /// The resident memory without that of large statements, which must not stop other writers.
@@ -150,14 +223,46 @@ impl Grants {
             .clamp(resident.saturating_sub(self.total), resident);
     }
 
-    /// A session may have half of what the others leave, so the next session finds memory too.
-    const fn grow(&mut self, old: u64, new: u64, ceiling: u64) -> bool {
-        let others = self.total - old;
-        let fits = new <= ceiling.saturating_sub(self.rest + others) / 2;
-        if fits {
-            self.total = others + new;
+    fn try_to_grow(&mut self, request: &GrantRequest<'_>, limits: Limits) -> Decision {
+        self.measure(anonymous_bytes().unwrap_or(0));
+        let decision = self.decide(request, limits);
+        if decision == Decision::Grant {
+            self.add(request);
         }
-        fits
+        decision
+    }
+
+    fn add(&mut self, request: &GrantRequest<'_>) {
+        self.total += request.new_bytes - request.old_bytes;
+        self.holders += u64::from(request.old_bytes == 0);
+    }
+
+    /// A session may have half of what the others leave, so the next session finds memory too.
+    const fn decide(&self, request: &GrantRequest<'_>, limits: Limits) -> Decision {
+        let others = self.total - request.old_bytes;
+
+        // One more of many queries leaves the memory above the limit to writers. It also leaves
+        // room for the queries that have begun: each may have read such a value, and then needs as
+        // much again for its reply.
+        let is_one_more = request.old_bytes == 0 && !request.is_writing;
+        let ceiling = if is_one_more && others > limits.lasting / CROWD_PARTS {
+            limits
+                .lasting
+                .saturating_sub(self.holders * request.new_bytes)
+        } else {
+            limits.growth
+        };
+        if request.new_bytes <= ceiling.saturating_sub(self.rest + others) / 2 {
+            return Decision::Grant;
+        }
+
+        // Sessions that all wait would wait for each other.
+        let fits_alone = request.new_bytes <= limits.growth.saturating_sub(self.rest) / 2;
+        if fits_alone && others > self.of_waiters {
+            Decision::Wait
+        } else {
+            Decision::Refuse
+        }
     }
 }
 
@@ -184,14 +289,54 @@ impl Limits {
 mod tests {
     use super::*;
 
+    /// The decision of a node with a limit of 800, and so a ceiling of 1,000.
+    fn decide(grants: &Grants, old_bytes: u64, new_bytes: u64, is_writing: bool) -> Decision {
+        let request = GrantRequest {
+            old_bytes,
+            new_bytes,
+            is_writing,
+            may_wait: &|| true,
+        };
+        grants.decide(&request, Limits::new(800, None))
+    }
+
     #[test]
     fn grants_count_once_whether_they_are_resident_or_not() {
         for resident in [600, 700, 800] {
             let mut grants = Grants::default();
             grants.measure(600);
-            assert!(!grants.grow(0, 201, 1000) && grants.grow(0, 200, 1000));
+            assert_eq!(decide(&grants, 0, 201, true), Decision::Refuse);
+            assert_eq!(decide(&grants, 0, 200, true), Decision::Grant);
+            grants.total = 200;
             grants.measure(resident);
-            assert!(!grants.grow(0, 101, 1000) && grants.grow(0, 100, 1000));
+            assert_eq!(decide(&grants, 0, 101, true), Decision::Wait);
+            assert_eq!(decide(&grants, 0, 100, true), Decision::Grant);
+        }
+    }
+
+    #[test]
+    fn new_queries_wait_for_writers_and_for_queries_that_have_begun() {
+        let grants = Grants {
+            total: 240,
+            holders: 12,
+            rest: 300,
+            ..Grants::default()
+        };
+        assert_eq!(decide(&grants, 0, 20, false), Decision::Wait);
+        assert_eq!(decide(&grants, 0, 20, true), Decision::Grant);
+        assert_eq!(decide(&grants, 20, 40, false), Decision::Grant);
+    }
+
+    #[test]
+    fn last_session_that_could_return_memory_does_not_wait() {
+        for (of_waiters, decision) in [(0, Decision::Wait), (300, Decision::Refuse)] {
+            let grants = Grants {
+                total: 500,
+                of_waiters,
+                rest: 200,
+                ..Grants::default()
+            };
+            assert_eq!(decide(&grants, 200, 300, false), decision);
         }
     }
 

@@ -53,6 +53,14 @@ enum Level {
 pub(crate) async fn run(budget: &Arc<MemoryBudget>, state: &NodeState) {
     let (mut level, mut trimmed) = (Level::Normal, Instant::now());
     loop {
+        // The cache has made room for large statements, and fills again while they run.
+        let is_squeezed = budget.has_grants() && budget.is_near_ceiling();
+        if is_squeezed {
+            let budget = Arc::clone(budget);
+            // The task cannot panic, and is only cancelled when the process ends.
+            let _ = spawn_blocking(move || budget.reclaim(|| !budget.is_near_ceiling())).await;
+        }
+
         if trimmed.elapsed() >= level.trim_interval() {
             trim(Arc::clone(budget)).await;
             trimmed = Instant::now();
@@ -76,11 +84,15 @@ pub(crate) async fn run(budget: &Arc<MemoryBudget>, state: &NodeState) {
 /// The memory that a node with this configuration may use.
 pub(crate) fn budget(config: &NodeConfig) -> MemoryBudget {
     let available = SystemMemory::find().limit();
-    let limit = match config.memory_limit_bytes {
+    MemoryBudget::new(limit_of(config, available), available)
+}
+
+/// The limit of a node on a machine or in a container with this much memory.
+pub(crate) fn limit_of(config: &NodeConfig, available: Option<u64>) -> Option<u64> {
+    match config.memory_limit_bytes {
         Some(bytes) => (bytes > 0).then_some(bytes),
         None => available.map(|bytes| bytes / 100 * DEFAULT_PERCENT),
-    };
-    MemoryBudget::new(limit, available)
+    }
 }
 
 /// Keeps the free memory of the process small beside a small limit.

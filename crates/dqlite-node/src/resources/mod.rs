@@ -3,4 +3,5 @@
 pub(crate) mod disk_health;
 pub(crate) mod memory_budget;
 pub(crate) mod memory_limit;
+pub(crate) mod request_budget;
 pub(crate) mod system_memory;

@@ -92,6 +92,9 @@ fn serve(
         (&shared.sessions.channels, Level::Statements)
     };
     let channel = Channel::new(socket, Arc::clone(settings), place.number).ok()?;
+    if let Some(replica) = shared.replica() {
+        channel.limit_requests(&replica.memory);
+    }
     let _listed = certificate.map(|it| shared.certified.add(place.number, it, channel.controls()));
     let client = Client::new(shared, channel, level, certificate, version);
     let introduced = client.serve(&place, remote);

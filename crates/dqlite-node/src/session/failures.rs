@@ -11,6 +11,8 @@ use crate::channel::{Cancellation, Channel};
 use crate::replica::Replica;
 use crate::resources::disk_health::assessment::Problem;
 
+const ROWS_LACK_MEMORY: &str = "refused: a row, or the rows that a write returns, need";
+
 pub(crate) fn failure(code: Code, message: impl Into<String>) -> Failure {
     Failure {
         code,
@@ -193,12 +195,27 @@ pub(crate) fn of_sqlite(error: rusqlite::Error) -> Failure {
     }
 }
 
+pub(super) fn rows_lack_memory(bytes: usize) -> Failure {
+    let message = format!(
+        "{ROWS_LACK_MEMORY} at least {} MiB, which exceeds this connection's share of the node's \
+         memory_limit_bytes; a write was rolled back; return fewer rows or columns at a time, or \
+         run the write in a transaction, which sends its rows as they come",
+        bytes.div_ceil(1 << 20)
+    );
+    failure(Code::FULL, message)
+}
+
+pub(super) fn is_about_rows_memory(failure: &Failure) -> bool {
+    failure.code == Code::FULL && failure.message.starts_with(ROWS_LACK_MEMORY)
+}
+
 /// Explains the error that SQLite has reported after a violation.
 pub(super) fn of_violation(violation: Violation, reported: Option<Failure>) -> Failure {
     let full = |bytes: u64, what: &str| {
         let message = format!(
             "refused: this connection needs {} MiB of {what}; check the joins of the statement, \
-             use fewer rows at a time, or drop temporary tables",
+             use fewer rows at a time, run fewer large statements at once, or drop temporary \
+             tables",
             bytes >> 20
         );
         failure(Code::FULL, message)
@@ -216,9 +233,11 @@ pub(super) fn of_violation(violation: Violation, reported: Option<Failure>) -> F
             "the statement is nested too deeply, with its views, triggers and common tables; \
              store intermediate results in a temporary table",
         ),
+        (Violation::Memory(_), Some(rows)) if is_about_rows_memory(&rows) => rows,
         (Violation::Memory(bytes), _) => full(
             bytes,
-            "memory, which exceeds its share of the node's memory_limit_bytes",
+            "memory, which exceeds its share of the node's memory_limit_bytes beside the data and \
+             the other connections",
         ),
         (Violation::TemporaryFiles(bytes), _) => full(
             bytes,

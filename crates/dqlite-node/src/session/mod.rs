@@ -105,6 +105,7 @@ impl SessionSettings {
         if matches!(access, Access::ReadWrite | Access::LeaderReadOnly) {
             wait_until_leading(replica).map_err(|it| failures::blame_disk(it, replica))?;
         }
+        channel.limit_requests(&replica.memory);
         channel.limit_statements((access == Access::ReadOnly).then_some(LOCAL_QUERY_TIMEOUT));
 
         let busy_timeout = if channel.serves_http() {
@@ -274,6 +275,10 @@ impl<'a> Session<'a> {
     }
 
     fn dispatch(&mut self, request: &Request) -> Result<(), Failure> {
+        if let Some(refusal) = &request.refusal {
+            return Err(refusal.clone());
+        }
+
         let (kind, schema) = (request.kind(), request.schema);
         let mut body = Reader::new(&request.body);
         if kind == RequestKind::POSITION {

@@ -41,9 +41,11 @@ pub(crate) enum RefusalReason {
     Stalled,
     /// The client does not read its replies.
     SlowReader,
+    /// A large request has got no memory.
+    Memory,
 }
 
-const REASONS: [(RefusalReason, &str); 18] = [
+const REASONS: [(RefusalReason, &str); 19] = [
     (RefusalReason::Connections, "connections"),
     (RefusalReason::Handshake, "handshake"),
     (RefusalReason::Tls, "tls"),
@@ -62,6 +64,7 @@ const REASONS: [(RefusalReason, &str); 18] = [
     (RefusalReason::IdleInTransaction, "idle_in_transaction"),
     (RefusalReason::Stalled, "stalled"),
     (RefusalReason::SlowReader, "slow_reader"),
+    (RefusalReason::Memory, "memory"),
 ];
 
 /// The counters since the start of the node.

@@ -4,12 +4,15 @@
 //! chooses one of many small sets, each with its own lock and in the order of its last use.
 
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use super::link::Link;
 use crate::page::pool::{PAGE_BYTES, Page};
 use crate::sync::lock;
 
 const SET_BLOCKS: usize = 16;
+/// The number of sets is fixed, so a cache grows by its sets. Larger ones would be slow to search.
+const MAX_SET_BLOCKS: usize = 4 * SET_BLOCKS;
 
 type Key = [u64; 2];
 
@@ -18,13 +21,29 @@ type Set = Vec<(Key, Page)>;
 
 pub(super) struct Cache {
     sets: Vec<Mutex<Set>>,
+    set_blocks: AtomicUsize,
 }
 
 impl Cache {
     pub(super) fn new(bytes: u64) -> Self {
         let set_count = (bytes / (SET_BLOCKS * PAGE_BYTES) as u64).max(1);
         let sets = (0..set_count).map(|_| Mutex::default()).collect();
-        Self { sets }
+        Self {
+            sets,
+            set_blocks: SET_BLOCKS.into(),
+        }
+    }
+
+    pub(super) fn resize(&self, bytes: u64) {
+        let blocks = bytes / (self.sets.len() * PAGE_BYTES) as u64;
+        let blocks = usize::try_from(blocks)
+            .unwrap_or(usize::MAX)
+            .clamp(1, MAX_SET_BLOCKS);
+        self.set_blocks.store(blocks, Relaxed);
+
+        for set in &self.sets {
+            lock(set).truncate(blocks);
+        }
     }
 
     /// Looks at a block under the lock of its set; `None` if the cache lacks the block.
@@ -43,7 +62,8 @@ impl Cache {
     pub(super) fn insert(&self, link: &Link, page: &Page, may_evict: bool) {
         let key = key(link);
         let mut set = lock(self.set(link));
-        if set.len() >= SET_BLOCKS && !may_evict {
+        let set_blocks = self.set_blocks.load(Relaxed);
+        if set.len() >= set_blocks && !may_evict {
             return;
         }
         // Two threads can miss the same block, and both read it.
@@ -51,8 +71,8 @@ impl Cache {
             return;
         }
 
-        set.truncate(SET_BLOCKS - 1);
-        let index = set.len().min(SET_BLOCKS / 2);
+        set.truncate(set_blocks - 1);
+        let index = set.len().min(set_blocks / 2);
         set.insert(index, (key, Page::clone(page)));
     }
 
@@ -107,6 +127,24 @@ mod tests {
             link: node.indirect_link(),
         };
         page.anchor().unwrap().link
+    }
+
+    #[test]
+    fn cache_follows_a_new_size() {
+        let cache = Cache::new(0);
+        let held = || {
+            (0..100)
+                .filter(|it| cache.with(&anchor(*it), |_| ()).is_some())
+                .count()
+        };
+        for blocks in [40, 4] {
+            cache.resize((blocks * PAGE_BYTES) as u64);
+            assert!(held() <= blocks);
+            for checksum in 0..100 {
+                cache.insert(&anchor(checksum), &zero_page(), true);
+            }
+            assert_eq!(held(), blocks);
+        }
     }
 
     #[test]

@@ -23,7 +23,8 @@ use crate::sync::lock;
 /// The file `pages` of a data directory. It is created by the first checkpoint that needs it.
 pub struct PageFile {
     pub(super) directory: Arc<dyn Directory>,
-    cache_bytes: u64,
+    /// Locked while the cache is made or resized.
+    cache_bytes: Mutex<u64>,
     /// Set when the file is first opened.
     blocks: OnceLock<Arc<Blocks>>,
     /// See [`Self::is_used`].
@@ -114,7 +115,7 @@ impl PageFile {
     pub fn new(directory: Arc<dyn Directory>, cache_bytes: u64) -> Self {
         Self {
             directory,
-            cache_bytes,
+            cache_bytes: Mutex::new(cache_bytes),
             blocks: OnceLock::new(),
             is_used: AtomicBool::new(false),
             output: Mutex::default(),
@@ -159,6 +160,15 @@ impl PageFile {
     pub fn provided_bytes(&self) -> u64 {
         let written = offset(self.written_slots.load(Ordering::Relaxed));
         written.max(self.reusable_bytes())
+    }
+
+    /// Changes the size of the cache. Once in use, it grows to four times its first size at most.
+    pub fn resize_cache(&self, bytes: u64) {
+        let mut cache_bytes = lock(&self.cache_bytes);
+        *cache_bytes = bytes;
+        if let Some(blocks) = self.blocks.get() {
+            blocks.cache.resize(bytes);
+        }
     }
 
     /// Frees the memory of the cache. Returns false if the cache was empty.
@@ -335,11 +345,13 @@ impl PageFile {
             return Ok(blocks);
         }
 
+        let cache_bytes = lock(&self.cache_bytes);
+
         // Nothing is known of the free slots yet, so the file counts as having garbage.
         let blocks = Blocks {
             file: self.directory.open(PAGES)?,
             uncached: self.directory.open_uncached(PAGES)?,
-            cache: Cache::new(self.cache_bytes),
+            cache: Cache::new(*cache_bytes),
             damaged: Mutex::default(),
             failed_slots: Mutex::default(),
             has_garbage: true.into(),

@@ -191,6 +191,10 @@ impl Host for ThisNode {
         self.drops_keep_rows
     }
 
+    fn memory_limit(&self) -> Option<u64> {
+        self.shared.upgrade()?.replica()?.memory.limit()
+    }
+
     fn tls(&self) -> Option<&Tls> {
         self.security.tls()
     }

@@ -4,7 +4,7 @@ use dqlite_proto::{Code, Failure};
 use dqlite_store::{Access, Error};
 
 use super::Executor;
-use crate::session::failures;
+use crate::session::{failures, rows};
 
 impl Executor<'_> {
     /// Ends a statement in the store, which waits for its commit, and explains its failure.
@@ -41,6 +41,12 @@ impl Executor<'_> {
             }
             (Code::INTERRUPT | Code::BUSY, None) if self.connection.has_lost_leadership() => {
                 Err(failures::not_leader())
+            }
+            // The write has made all its changes before its first row. A client that caught the
+            // error would commit them.
+            (Code::FULL | Code::TOOBIG, _) if may_write && rows::is_lack_of_room(&failure) => {
+                self.roll_back()?;
+                Err(failure)
             }
             (Code::AUTH, _) if self.is_local() => Err(failures::read_only()),
             (Code::READONLY, _) if self.connection.access() == Access::LeaderReadOnly => {

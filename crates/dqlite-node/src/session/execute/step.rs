@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use dqlite_proto::sql;
 use dqlite_proto::{Code, Failure, ParamsRef};
-use dqlite_store::Inputs;
 use dqlite_store::rusqlite::{Statement, StatementStatus};
+use dqlite_store::{Charge, Inputs};
 
 use super::{Executor, Output};
 use crate::channel::Cancellation;
@@ -27,6 +27,8 @@ pub(super) struct Call<'c, 'o> {
     pub(super) output: Output<'o>,
     /// Has the rows that were not sent yet.
     pub(super) buffer: &'c mut Vec<u8>,
+    /// Counts those rows for the memory of the session.
+    charge: Charge,
     /// True if a history will keep the digest of the rows that go to the client.
     pub(super) needs_digest: bool,
     /// True once the statement has needed a function of the client.
@@ -53,6 +55,7 @@ impl<'c, 'o> Call<'c, 'o> {
             params,
             output,
             buffer,
+            charge: Charge::NONE,
             needs_digest: false,
             has_called: false,
             basis: None,
@@ -143,7 +146,8 @@ impl Executor<'_> {
                 None
             }
             Output::Message(message, max_bytes) => {
-                let rows = encode_rows(statement, message, self.format(*max_bytes), |_| Ok(()))?;
+                let format = self.format(*max_bytes);
+                let rows = encode_rows(statement, message, &mut call.charge, format, |_| Ok(()))?;
                 self.counters.count_rows(rows);
                 None
             }
@@ -194,7 +198,7 @@ impl Executor<'_> {
         let mut digest = needs_digest.then(|| Digest::new(self.digest_key.get()));
         let format = self.format(if is_held { MAX_HELD_BYTES } else { usize::MAX });
 
-        let rows = encode_rows(statement, call.buffer, format, |writer| {
+        let rows = encode_rows(statement, call.buffer, &mut call.charge, format, |writer| {
             // Messages end at the same rows in both runs, so that the digests can be equal.
             writer.end_part();
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use dqlite_proto::sql::StatementKind;
 use dqlite_proto::{Failure, ParamsRef, TransactionStatus};
 use dqlite_store::rusqlite::Statement;
-use dqlite_store::{Access, Trial};
+use dqlite_store::{Access, Charge, Trial};
 
 use super::step::Call;
 use super::{Executor, Output};
@@ -81,7 +81,12 @@ impl Executor<'_> {
 
         let (mut message, format) = (Vec::new(), self.format(usize::MAX));
         let too_large = || refused("the result is too large for a trial");
-        let encode = || encode_rows(statement, &mut message, format, |_| Err(too_large()));
+        let mut charge = Charge::NONE;
+        let encode = || {
+            encode_rows(statement, &mut message, &mut charge, format, |_| {
+                Err(too_large())
+            })
+        };
         let (rows, _) = self.within_limits(false, encode);
         Some((message, rows.ok()?))
     }

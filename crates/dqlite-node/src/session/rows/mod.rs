@@ -9,13 +9,17 @@ use dqlite_proto::value::tag::{
     BLOB, BOOLEAN, FLOAT, INTEGER, ISO8601, NULL, SIZED_TEXT, TEXT, UNIX_TIME,
 };
 use dqlite_proto::{Code, Failure, Header, ResponseKind, rows};
+use dqlite_store::Charge;
 use dqlite_store::rusqlite::types::ValueRef;
 use dqlite_store::rusqlite::{Column, Row, Statement};
 
-use super::failures::{failure, of_sqlite, refused};
+use super::failures::{self, failure, of_sqlite, refused};
 
 /// A message ends after the row with which it reaches this size.
 const MESSAGE_BYTES: usize = (64 << 10) - WORD;
+/// A buffer up to this size does not count for the memory of its session.
+const UNCHARGED_BYTES: usize = 128 << 10;
+const TOO_LARGE: &str = "refused: a row, or the rows that a write returns, may have";
 
 /// How rows are encoded for a client.
 #[derive(Clone, Copy)]
@@ -36,6 +40,10 @@ struct ColumnTags {
 pub(super) struct RowsWriter<'a> {
     /// Complete messages, and the open one.
     out: &'a mut Vec<u8>,
+    /// Counts `out` for the memory of the session.
+    charge: &'a mut Charge,
+    /// The size up to which `out` may grow without a further check.
+    allowed_bytes: usize,
     /// Where the open message begins.
     message: Option<usize>,
     columns: Vec<ColumnTags>,
@@ -44,13 +52,15 @@ pub(super) struct RowsWriter<'a> {
 
 /// Runs a statement, encodes its rows into `out`, which is empty, and returns their number.
 /// `when_full` is called before the next row, once the message has reached [`MESSAGE_BYTES`].
+/// Keep the charge for as long as `out` has its memory.
 pub(super) fn encode_rows(
     statement: &mut Statement<'_>,
     out: &mut Vec<u8>,
+    charge: &mut Charge,
     format: RowFormat,
     mut when_full: impl FnMut(&mut RowsWriter<'_>) -> Result<(), Failure>,
 ) -> Result<u64, Failure> {
-    let mut writer = RowsWriter::new(out, format);
+    let mut writer = RowsWriter::new(out, charge, format);
     let mut count = 0;
 
     let mut rows = statement.raw_query();
@@ -68,9 +78,11 @@ pub(super) fn encode_rows(
 }
 
 impl<'a> RowsWriter<'a> {
-    const fn new(out: &'a mut Vec<u8>, format: RowFormat) -> Self {
+    fn new(out: &'a mut Vec<u8>, charge: &'a mut Charge, format: RowFormat) -> Self {
         Self {
             out,
+            charge,
+            allowed_bytes: format.max_bytes.min(UNCHARGED_BYTES),
             message: None,
             columns: Vec::new(),
             format,
@@ -94,13 +106,18 @@ impl<'a> RowsWriter<'a> {
             put_u64(self.out, 0);
         }
 
-        for (index, column) in self.columns.iter().enumerate() {
+        for index in 0..self.columns.len() {
             let value = row.get_ref(index).map_err(of_sqlite)?;
             // The check comes before the copy, which would take the memory.
             if let ValueRef::Text(bytes) | ValueRef::Blob(bytes) = value {
                 self.check_room(bytes.len())?;
             }
-            let tag = put(self.out, value, *column, self.format.has_sized_text);
+            let tag = put(
+                self.out,
+                value,
+                self.columns[index],
+                self.format.has_sized_text,
+            );
             self.out[tags + index / 2] |= tag << (index % 2 * 4);
         }
         self.check_room(0)
@@ -160,12 +177,28 @@ impl<'a> RowsWriter<'a> {
         self.out[start..start + WORD].copy_from_slice(&header.encode());
     }
 
-    fn check_room(&self, bytes: usize) -> Result<(), Failure> {
-        if self.out.len() + bytes <= self.format.max_bytes {
+    fn check_room(&mut self, more_bytes: usize) -> Result<(), Failure> {
+        let bytes = self.out.len() + more_bytes;
+        if bytes <= self.allowed_bytes {
             Ok(())
         } else {
-            Err(too_large(self.format.max_bytes))
+            self.allow(bytes)
         }
+    }
+
+    /// Only the used part of a large buffer takes memory, so its capacity does not count.
+    #[cold]
+    fn allow(&mut self, bytes: usize) -> Result<(), Failure> {
+        if bytes > self.format.max_bytes {
+            return Err(too_large(self.format.max_bytes));
+        }
+
+        let allowed_bytes = (bytes + MESSAGE_BYTES).min(self.format.max_bytes);
+        if !self.charge.resize(allowed_bytes) {
+            return Err(failures::rows_lack_memory(bytes));
+        }
+        self.allowed_bytes = allowed_bytes;
+        Ok(())
     }
 }
 
@@ -187,11 +220,16 @@ pub(super) fn columns_of<'s>(statement: &'s Statement<'_>) -> Result<Vec<Column<
 #[cold]
 pub(super) fn too_large(max_bytes: usize) -> Failure {
     let message = format!(
-        "refused: a row, or the rows that a write returns, may have {} MiB at most \
-         (max_reply_bytes); select less at a time",
+        "{TOO_LARGE} {} MiB at most (max_reply_bytes); select less at a time",
         max_bytes >> 20
     );
     failure(Code::TOOBIG, message)
+}
+
+/// Returns true if the rows of a statement have failed, and not SQLite. So SQLite has not undone
+/// the changes of that statement.
+pub(super) fn is_lack_of_room(failure: &Failure) -> bool {
+    failure.message.starts_with(TOO_LARGE) || failures::is_about_rows_memory(failure)
 }
 
 #[cold]

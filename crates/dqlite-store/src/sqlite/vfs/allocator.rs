@@ -44,7 +44,7 @@ unsafe extern "C" fn reallocate(block: *mut c_void, bytes: c_int) -> *mut c_void
 
         // Only growth is refused. The old block stays valid then, as SQLite expects.
         let [old, new] = [old_bytes, bytes].map(|it| u64::from(it.cast_unsigned()));
-        if new > old && !catch_unwind(|| memory::admit(new - old)).unwrap_or(false) {
+        if new > old && !catch_unwind(|| memory::admit(old, new)).unwrap_or(false) {
             return ptr::null_mut();
         }
 
