@@ -51,7 +51,7 @@ def read_reply(stream):
 
 def test_uploads_wait_while_the_holder_of_the_lock_sends_its_own(small):
     def upload(_):
-        with dqlite.connect(small.url("a"), busy_timeout=3600) as conn:
+        with dqlite.connect(small.url("a"), busy_timeout=3600, timeout=3600) as conn:
             return conn.execute("UPDATE t SET x = length(?)", [FILE]).rowcount
 
     with dqlite.connect(small.url("a"), busy_timeout=0) as holder, ThreadPoolExecutor(40) as pool:

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use dqlite_proto::{Code, Failure, Header, RequestKind};
 
 use super::input::KEPT_BYTES;
-use super::{ClientState, Closed, Request, State};
+use super::{ClientState, Closed, Request, State, Wait};
 use crate::resources::memory_budget::{MemoryBudget, Need};
 use crate::resources::request_budget::Share;
 use crate::status::counters::RefusalReason;
@@ -21,9 +21,9 @@ const START_BYTES: usize = KEPT_BYTES / 2;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A waiting request notices a kill or a lost client within this time.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// While others wait, a sender loses its share if it sends less than this in such an interval.
-const MIN_PACE_BYTES: usize = 512 << 10;
-const PACE_INTERVAL: Duration = Duration::from_secs(2);
+/// While others wait, a sender loses its share when it is this far behind the least pace.
+const MAX_DELAY: Duration = Duration::from_secs(5);
+const MIN_BYTES_PER_SECOND: u32 = 256 << 10;
 /// From this size on, the memory of the process is measured for a request.
 const MEASURED_BYTES: u64 = 1 << 20;
 /// SQLite copies the parameters, and the limits of a statement cannot refuse that copy.
@@ -170,26 +170,30 @@ impl State {
         client: ClientState,
     ) -> Result<(), Closed> {
         let mut last_read = Instant::now();
-        let (mut next_check, mut missing_at_check) = (last_read + PACE_INTERVAL, missing);
+        let mut due = last_read + MAX_DELAY;
         while missing > 0 {
-            self.wait_for_rest(client, missing, last_read, next_check)?;
-            let (arrived, now) = (self.input.unread().len(), Instant::now());
+            // A node that is short of CPU is late itself. Only an empty socket blames the sender.
+            if Instant::now() < due {
+                self.wait_for_rest(client, missing, last_read, due)?;
+            } else if !matches!(self.read(missing, Wait::No), Ok(1..)) {
+                if self.share.as_ref().is_some_and(Share::is_awaited) {
+                    (request.body, self.share) = (Vec::new(), None);
+                    *shortage = Some(Shortage::SlowSender);
+                }
+                due = Instant::now() + CHECK_INTERVAL;
+            }
+
+            let arrived = self.input.unread().len();
             if shortage.is_none() {
                 request.body.extend_from_slice(self.input.unread());
             }
             self.input.consume(arrived);
             missing -= arrived;
-            if arrived > 0 {
-                last_read = now;
-            }
 
-            if missing > 0 && now >= next_check {
-                let is_slow = missing_at_check - missing < MIN_PACE_BYTES;
-                if is_slow && self.share.as_ref().is_some_and(Share::is_awaited) {
-                    (request.body, self.share) = (Vec::new(), None);
-                    *shortage = Some(Shortage::SlowSender);
-                }
-                (next_check, missing_at_check) = (now + PACE_INTERVAL, missing);
+            if arrived > 0 {
+                last_read = Instant::now();
+                let earned = Duration::from_secs(arrived as u64) / MIN_BYTES_PER_SECOND;
+                due = (due.max(last_read) + earned).min(last_read + MAX_DELAY);
             }
         }
         Ok(())

@@ -172,8 +172,9 @@ impl MemoryBudget {
         self.grant_returned.notify_all();
     }
 
+    /// This never waits. A session that has the lock asks for a grant, or returns one.
     pub(crate) fn has_grants(&self) -> bool {
-        self.grants.lock().total > 0
+        self.grants.try_lock().is_none_or(|it| it.total > 0)
     }
 
     /// Returns true if the process has used half of what it may use above its limit.
@@ -185,8 +186,11 @@ impl MemoryBudget {
     }
 
     /// The resident memory without that of large statements, which must not stop other writers.
+    ///
+    /// This never waits, and returns `None` instead. Behind 50 sessions that are short of CPU, the
+    /// node's loops would stand still for seconds.
     pub(crate) fn lasting_bytes(&self) -> Option<u64> {
-        let mut grants = self.grants.lock();
+        let mut grants = self.grants.try_lock()?;
         let resident = anonymous_bytes()?;
         grants.measure(resident);
         Some(resident.saturating_sub(grants.total))
