@@ -84,7 +84,8 @@ def test_stalled_sender_loses_its_share_and_keeps_its_connection(small):
 
             slow.sendall(request[-8:])
             kind, body = read_reply(replies)
-            assert kind == FAILURE and b"has arrived too slowly" in body
+            assert kind == FAILURE
+            assert b"has arrived too slowly" in body
             assert conn.fetchval("SELECT count(*) FROM t") == 0
 
         slow.sendall(request)
