@@ -81,30 +81,30 @@ test-sqlalchemy: build $(SUITES)/sqlalchemy-2.0 $(SUITES)/sqlalchemy-2.1 ## SQLA
 
 comma := ,
 sqlalchemy_suite = PYTHONPATH=$(SUITES)/sqlalchemy-$1:python $(STAGE) "SQLAlchemy $1" \
-  tools/loopback-only $(BIN)/python python/suites/sqlalchemy/run.py $(if $(ALL),,--variants $2)
+  tools/loopback-only $(BIN)/python tests/suites/sqlalchemy/run.py $(if $(ALL),,--variants $2)
 
 .PHONY: test-django
 DJANGO ?= 6.1
 test-django: build $(SUITES)/django-$(DJANGO) ## Django's own tests on the backend dqlite.django; DJANGO=5.2 or 6.0 for older versions
 	PYTHONPATH=$(CURDIR)/python $(STAGE) "Django $(DJANGO)" tools/loopback-only \
-	  $(SUITES)/django-$(DJANGO)/bin/python python/suites/django/run.py $(SUITES)/django-$(DJANGO)/source
+	  $(SUITES)/django-$(DJANGO)/bin/python tests/suites/django/run.py $(SUITES)/django-$(DJANGO)/source
 
 .PHONY: test-sqlite3
 test-sqlite3: build $(SUITES)/sqlite3 ## CPython's own tests of sqlite3, on connections to a node
-	$(STAGE) "CPython's sqlite3" tools/loopback-only $(BIN)/python python/suites/sqlite3/run.py $(SUITES)/sqlite3
+	$(STAGE) "CPython's sqlite3" tools/loopback-only $(BIN)/python tests/suites/sqlite3/run.py $(SUITES)/sqlite3
 
 .PHONY: test-applications
 test-applications: build $(SUITES)/applications/.installed ## libraries for sqlite3, which write while their leaders are killed
 	PYTHONPATH=$(CURDIR)/python $(STAGE) applications tools/loopback-only \
-	  $(SUITES)/applications/bin/pytest -p no:cacheprovider python/suites/applications
+	  $(SUITES)/applications/bin/pytest -p no:cacheprovider tests/suites/applications
 
 .PHONY: test-hrana
 HRANA := $(SUITES)/hrana$(if $(ALL),-all)
 test-hrana: build $(HRANA)/.installed ## @libsql/client and Drizzle on SQL over HTTP, behind a balancer; ALL=1 with all clients
 	HRANA_PACKAGES=$(HRANA) PYTHONPATH=$(HRANA)/python $(STAGE) "clients of SQL over HTTP" tools/loopback-only \
-	  $(BIN)/pytest -p no:cacheprovider $(if $(ALL),,-m "not full") python/suites/hrana
+	  $(BIN)/pytest -p no:cacheprovider $(if $(ALL),,-m "not full") tests/suites/hrana
 
-$(HRANA)/.installed: $(addprefix python/suites/hrana/,package.json package-lock.json requirements.txt) | $(BIN)/.test-tools
+$(HRANA)/.installed: $(addprefix tests/suites/hrana/,package.json package-lock.json requirements.txt) | $(BIN)/.test-tools
 	command -v npm >/dev/null || $(STAGE) Node.js $(APT_INSTALL) nodejs npm
 	rm -rf $(@D)
 	install -D -m 644 -t $(@D) $^
@@ -128,12 +128,12 @@ $(SUITES)/sqlalchemy-%: | $(BIN)/.test-tools
 	$(STAGE) "download of SQLAlchemy $*" $(BIN)/pip install --target $@ "sqlalchemy[asyncio]~=$*.0"
 
 $(SUITES)/sqlite3:
-	$(STAGE) "download of CPython's tests" python/suites/sqlite3/install $@
+	$(STAGE) "download of CPython's tests" tests/suites/sqlite3/install $@
 
-$(SUITES)/applications/.installed: python/suites/applications/requirements.txt
+$(SUITES)/applications/.installed: tests/suites/applications/requirements.txt
 	tools/create-venv $(PYTHON) $(@D)
 	$(STAGE) "download of the applications" $(@D)/bin/pip install --requirement $<
 	touch $@
 
 $(SUITES)/django-%:
-	$(STAGE) "download of Django $*" python/suites/django/install "$(NEW_PYTHON)" $* $@
+	$(STAGE) "download of Django $*" tests/suites/django/install "$(NEW_PYTHON)" $* $@

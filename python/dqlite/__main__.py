@@ -6,7 +6,7 @@ import os
 import sys
 from typing import NoReturn
 
-from dqlite import _platform
+from dqlite._core import platform
 
 MISSING = """\
 dqlite: {executable}: {reason}
@@ -17,10 +17,10 @@ system is mounted noexec. DQLITE_EXECUTABLE can name another executable.\
 
 def main() -> NoReturn:
     """Replace this process by the executable, with the same arguments."""
-    found = os.environ.get("DQLITE_EXECUTABLE") or _platform.EXECUTABLE
+    found = os.environ.get("DQLITE_EXECUTABLE") or platform.EXECUTABLE
     executable = os.fspath(found)
     try:
-        _platform.execute(executable, sys.argv[1:])
+        platform.execute(executable, sys.argv[1:])
     except OSError as error:
         sys.exit(MISSING.format(executable=executable, reason=error.strerror))
 

@@ -12,13 +12,11 @@ from pathlib import Path
 from typing import Any, TypeAlias
 
 from dqlite import _native, exceptions
-from dqlite._backup.database_files import fetch
 from dqlite._blocking.executor import BlockingExecutor, finish
-from dqlite._connect_options import (
-    Timeout,
-)
+from dqlite._core.backup.database_files import fetch
 from dqlite._core.connection import SharedConnection
 from dqlite._core.executor import RUN
+from dqlite._core.options import Timeout
 
 _Connection: TypeAlias = SharedConnection[BlockingExecutor]
 

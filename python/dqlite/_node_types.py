@@ -1,12 +1,8 @@
-"""Types that `Node` returns, and the encoding of its options."""
+"""Types that `Node` returns."""
 
 from __future__ import annotations
 
-import json
-import os
-from typing import Any, NamedTuple
-
-from dqlite import exceptions
+from typing import NamedTuple
 
 
 class Stopped(NamedTuple):
@@ -29,12 +25,3 @@ class Engine(NamedTuple):
     path: str
     version: str
     bundle: str | None
-
-
-def options_json(options: dict[str, Any]) -> str:
-    """Return the options as JSON; paths become text."""
-    try:
-        return json.dumps(options, default=os.fspath)
-    except (TypeError, ValueError) as error:
-        text = f"options of a node must be numbers, text, paths, lists: {error}"
-        raise exceptions.NodeConfigError(text) from error

@@ -1,14 +1,10 @@
-"""The arguments and results of `execute_batch`."""
+"""The results of `execute_batch`."""
 
 from __future__ import annotations
 
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from dqlite import _native
-from dqlite._sql.parameters import Params
-
-Statement: TypeAlias = str | tuple[str, Params]
-"""A statement of a batch: its text, or its text and its parameters."""
 
 
 class StatementResult(NamedTuple):

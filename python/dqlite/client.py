@@ -9,18 +9,11 @@ from types import TracebackType
 from typing import Any, NamedTuple
 
 from dqlite import _native, exceptions
-from dqlite._backup.database_files import fetch
-from dqlite._connect_options import (
-    TLS,
-    Host,
-    Secret,
-    Security,
-    Target,
-    chosen_security,
-    security,
-)
-from dqlite._connect_options import hosts as hosts_of
+from dqlite._connect_options import TLS
 from dqlite._core import after_fork
+from dqlite._core.backup.database_files import fetch
+from dqlite._core.options import Host, Secret, Security, Target, chosen_security, security
+from dqlite._core.options import hosts as hosts_of
 from dqlite._core.transaction_retry import token_finding
 from dqlite.connection import Connection, connect
 

@@ -13,18 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from dqlite import _compat, _native, exceptions
 from dqlite._blocking.executor import BlockingExecutor, finish
-from dqlite._connect_options import (
-    BYTES_MAX,
-    TLS,
-    Options,
-    Secret,
-    Target,
-    Timeout,
-    Types,
-    deadline_after,
-    options_among,
-    seconds_left,
-)
+from dqlite._connect_options import TLS
 from dqlite._core import batch, changes, watch
 from dqlite._core import transaction_retry as _transaction_retry
 from dqlite._core.batch import LAST_ROWID
@@ -36,13 +25,24 @@ from dqlite._core.coordination.queue import QueueCore
 from dqlite._core.cursor import BatchResult
 from dqlite._core.executor import PING, RUN
 from dqlite._core.finalizer import skipped_at_exit
+from dqlite._core.options import (
+    BYTES_MAX,
+    Options,
+    Secret,
+    Target,
+    Timeout,
+    Types,
+    deadline_after,
+    options_among,
+    seconds_left,
+)
 from dqlite._core.script import run_script
 from dqlite._core.session.waiting import Allowed
 from dqlite._core.transaction import Mode, begin, send_unsent_begin
 from dqlite._core.transaction_control import SessionMode, TransactionControl
-from dqlite._sql.parameters import Params
+from dqlite._sql.parameters import Params, Statement
 from dqlite._sql.text import CHANGING
-from dqlite._statement_batch import Statement, StatementResult
+from dqlite._statement_batch import StatementResult
 from dqlite.changes import ChangeFeed
 from dqlite.cursor import Cursor
 from dqlite.leases import Lease
@@ -54,7 +54,7 @@ from dqlite.watch import Watch
 
 if TYPE_CHECKING:
     from dqlite import bulk
-    from dqlite._backup.copies import BackupTarget
+    from dqlite._core.backup.copies import BackupTarget
 
 T = TypeVar("T")
 
@@ -603,7 +603,7 @@ class Connection(SharedConnection[BlockingExecutor]):
 
         All lines come from one consistent copy. `filter` is a LIKE pattern for names.
         """
-        from dqlite._backup import copies  # noqa: PLC0415 - it imports sqlite3
+        from dqlite._core.backup import copies  # noqa: PLC0415 - it imports sqlite3
 
         return copies.iterdump(self._files(), filter)
 
@@ -625,14 +625,14 @@ class Connection(SharedConnection[BlockingExecutor]):
 
         ProgrammingError if the database was never written to; `iterdump` and `serialize` agree.
         """
-        from dqlite._backup import copies  # noqa: PLC0415 - it imports sqlite3
+        from dqlite._core.backup import copies  # noqa: PLC0415 - it imports sqlite3
 
         options: Any = {"pages": pages, "progress": progress, "name": name, "sleep": sleep}
         copies.backup(self._files(), target, **options)
 
     def serialize(self, *, name: str = "main") -> bytes:
         """Return the database file, ready for ``sqlite3.Connection.deserialize``."""
-        from dqlite._backup import copies  # noqa: PLC0415 - it imports sqlite3
+        from dqlite._core.backup import copies  # noqa: PLC0415 - it imports sqlite3
 
         return copies.serialize(self._files(), name)
 

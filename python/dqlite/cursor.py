@@ -7,9 +7,9 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final
 
 from dqlite import _native, arrow
-from dqlite._connect_options import Timeout
 from dqlite._core.cursor import StreamedCursor
 from dqlite._core.finalizer import skipped_at_exit
+from dqlite._core.options import Timeout
 from dqlite._core.unread_rows import RowMaker, UnreadRows
 from dqlite._sql.parameters import Params, arguments
 from dqlite._sql.text import classify

@@ -15,14 +15,15 @@ from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal
 
-from dqlite import _native, _platform, exceptions
+from dqlite import _native, exceptions
+from dqlite._core import platform
 from dqlite._core.finalizer import skipped_at_exit
 from dqlite._node import uvicorn_exit
 from dqlite._node.event_thread import EventThread, LogThread, end_all_threads
+from dqlite._node.options import NodeOptions, options_json, own_tls, present
 from dqlite._node.properties import NodeProperties
-from dqlite._node_options import NodeOptions, own_tls, present
 from dqlite._node_types import Engine as Engine  # noqa: PLC0414 - the type of `Node.engine`
-from dqlite._node_types import Stopped, options_json
+from dqlite._node_types import Stopped
 from dqlite._sql.parameters import Params, arguments
 from dqlite.connection import Connection, connect
 from dqlite.transaction import Mode, begin
@@ -30,7 +31,7 @@ from dqlite.transaction import Mode, begin
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
-EXECUTABLE: Final = _platform.EXECUTABLE
+EXECUTABLE: Final = platform.EXECUTABLE
 """The executable in this package."""
 
 START_TIMEOUT_S: Final = 30.0
@@ -482,4 +483,4 @@ def _release_parent_nodes() -> None:
     _running.clear()
 
 
-_platform.call_after_fork(_release_parent_nodes)
+platform.call_after_fork(_release_parent_nodes)

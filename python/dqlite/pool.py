@@ -17,21 +17,22 @@ from typing import Any, TypeVar, cast
 
 from dqlite import _compat, _native, exceptions
 from dqlite._blocking.executor import BlockingExecutor, finish
-from dqlite._blocking.pooled_connection import Hook, Lender, LendingSettings, PooledConnection
-from dqlite._connect_options import TLS, Options, Secret, Target, Timeout, Types, options_among
+from dqlite._connect_options import TLS
 from dqlite._core import enclosing
 from dqlite._core.consistency import Consistency, ReadLevel
 from dqlite._core.coordination.companions import Companions
 from dqlite._core.coordination.lease import LeaseCore
 from dqlite._core.coordination.queue import QueueCore
 from dqlite._core.finalizer import skipped_at_exit
+from dqlite._core.options import Options, Secret, Target, Timeout, Types, options_among
 from dqlite._core.pool import SharedPool
 from dqlite._core.pool_state import MIN_TIMEOUT_S, PoolLimits, shorter
 from dqlite._core.transaction import Mode
 from dqlite._core.transaction_control import TransactionControl
 from dqlite._core.transaction_retry import UNSET
-from dqlite._sql.parameters import Params
-from dqlite._statement_batch import Statement, StatementResult
+from dqlite._pool.pooled_connection import Hook, Lender, LendingSettings, PooledConnection
+from dqlite._sql.parameters import Params, Statement
+from dqlite._statement_batch import StatementResult
 from dqlite.changes import ChangeFeed
 from dqlite.connection import Connection
 from dqlite.cursor import Cursor

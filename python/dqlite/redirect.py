@@ -125,7 +125,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from dqlite import exceptions
-from dqlite._connect_options import Target
+from dqlite._core.options import Target
 from dqlite._redirect.existence import update_placeholders
 from dqlite._redirect.names import named_file
 from dqlite._redirect.paths import RedirectedPath

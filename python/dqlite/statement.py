@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, cast
 
-from dqlite._connect_options import Timeout
+from dqlite._core.options import Timeout
 from dqlite._core.statement import StatementBase
 from dqlite._sql.parameters import Params
 

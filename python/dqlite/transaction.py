@@ -6,8 +6,8 @@ from types import TracebackType
 
 from dqlite._blocking.executor import BlockingExecutor, finish
 from dqlite._compat import in_doubt, ran_alone
-from dqlite._connect_options import Timeout
 from dqlite._core.connection import SharedConnection
+from dqlite._core.options import Timeout
 from dqlite._core.transaction import Block, Mode, begin, quoted, savepoint
 
 __all__ = ["Mode", "Transaction", "begin", "in_doubt", "quoted", "ran_alone", "savepoint"]

@@ -19,7 +19,7 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from dqlite import _native, exceptions
-from dqlite._platform import executable
+from dqlite._core.platform import executable
 
 Path: TypeAlias = str | os.PathLike[str]
 

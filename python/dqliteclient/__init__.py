@@ -28,7 +28,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from dqlite import __version__ as _version
-from dqlite._discovery.leader_request import DialFunc
+from dqlite.aio._discovery.leader_request import DialFunc
 from dqliteclient._validate import (
     CLOSE_TIMEOUT_FLOOR,
     CLOSE_TIMEOUT_FLOOR_RATIONALE,

@@ -6,7 +6,7 @@ import ipaddress
 from collections.abc import Callable, Iterable
 from typing import TypeAlias
 
-from dqlite._discovery.dial_bridge import check_redirect
+from dqlite.aio._discovery.dial_bridge import check_redirect
 from dqlite.aio._executor import Executor
 from dqliteclient._validate import parse_address
 

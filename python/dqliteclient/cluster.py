@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import NoReturn, TypeVar, final
 
 from dqlite import Role
-from dqlite._discovery.leader_request import DialFunc, Streams, open_stream
+from dqlite.aio._discovery.leader_request import DialFunc, Streams, open_stream
 from dqliteclient._errors import no_raw_message
 from dqliteclient._guards import after_fork
 from dqliteclient._redirect_policy import (

@@ -11,10 +11,10 @@ from types import TracebackType
 from typing import Any, NoReturn, TypeVar
 
 from dqlite import exceptions as canonical
-from dqlite._connect_options import options
 from dqlite._core.finalizer import skipped_at_exit
-from dqlite._discovery.dial_bridge import DialBridge, reject_all
-from dqlite._discovery.leader_request import DialFunc
+from dqlite._core.options import options
+from dqlite.aio._discovery.dial_bridge import DialBridge, reject_all
+from dqlite.aio._discovery.leader_request import DialFunc
 from dqlite.aio._executor import Executor
 from dqliteclient._errors import connect_errors, is_no_transaction_error, no_raw_message
 from dqliteclient._guards import LoopAffinity, ResultLimits

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final, NoReturn, Protocol, final, runtime_checkable
 
 from dqlite import Role
-from dqlite._discovery import cluster_yaml
+from dqlite.aio._discovery import cluster_yaml
 from dqliteclient._errors import no_raw_message
 from dqliteclient._guards import after_fork
 from dqliteclient._validate import get_current_pid, is_int, is_str, parse_address, shown

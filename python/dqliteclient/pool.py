@@ -12,12 +12,12 @@ from types import TracebackType
 from typing import Any, Final, NoReturn
 
 from dqlite import exceptions as canonical
-from dqlite._connect_options import Options, options
 from dqlite._core.finalizer import skipped_at_exit
+from dqlite._core.options import Options, options
 from dqlite._core.pool_state import PoolLimits
-from dqlite._discovery.dial_bridge import DialBridge, is_accepted, reject_all
-from dqlite._discovery.leader_request import DialFunc
 from dqlite._exception_bridge import reclassify
+from dqlite.aio._discovery.dial_bridge import DialBridge, is_accepted, reject_all
+from dqlite.aio._discovery.leader_request import DialFunc
 from dqlite.aio._executor import Executor
 from dqlite.aio._executor_pool import ExecutorPool
 from dqliteclient._errors import connect_errors, drop_raw_message, no_raw_message, package_errors

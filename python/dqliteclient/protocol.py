@@ -9,9 +9,9 @@ from typing import NamedTuple, TypeVar
 
 from dqlite import Role, _native
 from dqlite import exceptions as canonical
-from dqlite._connect_options import Host
-from dqlite._discovery.dial_bridge import DialBridge, check_redirect, reject_all
-from dqlite._discovery.leader_request import DialFunc
+from dqlite._core.options import Host
+from dqlite.aio._discovery.dial_bridge import DialBridge, check_redirect, reject_all
+from dqlite.aio._discovery.leader_request import DialFunc
 from dqliteclient._errors import package_errors
 from dqliteclient._redirect_policy import RedirectPolicy
 from dqliteclient._validate import validate_positive_int_or_none

@@ -10,10 +10,10 @@ from time import monotonic
 from typing import Any, Final, NoReturn
 
 from dqlite import _native
-from dqlite._connect_options import Options, Target, options
 from dqlite._core.executor import Executor
-from dqlite._discovery.dial_bridge import reject_all
+from dqlite._core.options import Options, Target, options
 from dqlite._sql.text import CHANGING
+from dqlite.aio._discovery.dial_bridge import reject_all
 from dqlite.exceptions import (
     ClosedError,
     Error,

@@ -10,7 +10,7 @@ from typing import Any
 from dqlite._blocking.connection_lock import ConnectionLock
 from dqlite._blocking.executor import finish
 from dqlite._core.functions import Callee
-from dqlite._discovery.dial_bridge import DialBridgeThread
+from dqlite.aio._discovery.dial_bridge import DialBridgeThread
 from dqlite.connection import Connection as Native
 from dqlite.exceptions import Error, ProgrammingError
 from dqliteclient import DEFAULT_CLOSE_TIMEOUT_SECONDS, DEFAULT_TIMEOUT_SECONDS, DialFunc

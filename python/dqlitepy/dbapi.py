@@ -12,7 +12,7 @@ from typing import Any, Final, cast
 
 import dqlite
 from dqlite import dbapi
-from dqlite._connect_options import Timeout, options
+from dqlite._core.options import Timeout, options
 from dqlite._core.transaction_control import LEGACY_TRANSACTION_CONTROL, TransactionControl
 from dqlite._sql.parameters import Params
 from dqlite.dbapi import (

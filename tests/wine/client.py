@@ -11,7 +11,7 @@ from pathlib import Path
 
 import dqlite
 import dqlite.aio
-from dqlite._discovery import cluster_yaml
+from dqlite.aio._discovery import cluster_yaml
 
 URL, CLOSED = sys.argv[2:]
 ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n"

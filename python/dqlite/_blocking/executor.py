@@ -12,15 +12,15 @@ from typing import Any, Final, TypeVar
 from dqlite import _native, exceptions
 from dqlite._blocking.callback_savepoints import CallbackSavepoints
 from dqlite._blocking.connection_lock import ConnectionLock, refuse_nested_call
-from dqlite._connect_options import Options, Timeout, seconds_left
 from dqlite._core import enclosing
 from dqlite._core.executor import DELAYED_COMMITS, RUN, Executor
 from dqlite._core.functions import Callee
+from dqlite._core.options import Options, Timeout, seconds_left
+from dqlite._core.query_log import QueryTimer
 from dqlite._core.session.waiting import Allowed
 from dqlite._core.transaction import all_or_nothing
 from dqlite._core.transaction_control import TransactionControl
 from dqlite._exception_bridge import reclassify
-from dqlite._query_log import QueryTimer
 from dqlite._sql.parameters import is_repeatable
 
 T = TypeVar("T")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import weakref
 from typing import Final, Protocol
 
-from dqlite import _platform
+from dqlite._core import platform
 
 
 class Resettable(Protocol):
@@ -29,4 +29,4 @@ def _reset_all() -> None:
         resettable.after_fork()
 
 
-_platform.call_after_fork(_reset_all)
+platform.call_after_fork(_reset_all)

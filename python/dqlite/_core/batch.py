@@ -11,13 +11,13 @@ from collections.abc import Iterable, Sequence
 from typing import Any, Final, cast
 
 from dqlite import _native, exceptions
-from dqlite._connect_options import Timeout, deadline_after, seconds_left
 from dqlite._core.executor import Executor
+from dqlite._core.options import Timeout, deadline_after, seconds_left
 from dqlite._core.transaction import Block, again_after_failover
 from dqlite._core.transaction_control import TransactionControl
-from dqlite._sql.parameters import one_set
+from dqlite._sql.parameters import Statement, one_set
 from dqlite._sql.text import shortened
-from dqlite._statement_batch import Statement, StatementResult
+from dqlite._statement_batch import StatementResult
 
 LAST_ROWID: Final = "SELECT last_insert_rowid()"
 

@@ -9,9 +9,9 @@ from typing import Any, Final
 
 from dqlite import _native, exceptions
 from dqlite._change_set import Change, ChangeSet
-from dqlite._connect_options import deadline_after
 from dqlite._core.batch import execute_batch
 from dqlite._core.executor import Executor
+from dqlite._core.options import deadline_after
 from dqlite._core.transaction_control import TransactionControl
 from dqlite._core.watch import OwnConnection, wait_for_commit
 

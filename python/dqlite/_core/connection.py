@@ -8,13 +8,14 @@ from functools import wraps
 from typing import Any, Final, Generic, NoReturn, TypeVar
 
 from dqlite import _native, exceptions
-from dqlite._backup.database_files import DatabaseFiles
+from dqlite._core.backup.database_files import DatabaseFiles
 from dqlite._core.consistency import Consistency
 from dqlite._core.coordination.companions import Companions
 from dqlite._core.executor import Executor
+from dqlite._core.query_log import check_callback
 from dqlite._core.session.session_state import refuse_released
 from dqlite._core.transaction_control import TransactionControl
-from dqlite._query_log import LoggedQuery, check_callback
+from dqlite._query_log import LoggedQuery
 
 E = TypeVar("E", bound=Executor)
 

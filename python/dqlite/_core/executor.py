@@ -24,12 +24,12 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, Literal, Protocol
 
 from dqlite import _native, exceptions
-from dqlite._connect_options import Options, Timeout, deadline_after
 from dqlite._core import foreign_keys
+from dqlite._core.options import Options, Timeout, deadline_after
+from dqlite._core.query_log import Logger, QueryTimer, shown_text
 from dqlite._core.session.short_lock import ShortLock
 from dqlite._core.session.waiting import RUN, UNSENT
 from dqlite._core.transaction_control import TransactionControl, check_readonly
-from dqlite._query_log import Logger, QueryTimer, shown_text
 
 if TYPE_CHECKING:
     from dqlite._core.functions import Callee

@@ -1,7 +1,7 @@
 """State of a connection pool: its limits, its connections and the callers that wait for one.
 
 The Rust client decides who gets which connection, and which ones are closed; this module carries
-that out. Nothing here waits, locks or connects. `dqlite._blocking.session_pool` uses it for
+that out. Nothing here waits, locks or connects. `dqlite._pool.session_pool` uses it for
 threads, under a lock, and `dqlite.aio._executor_pool` for tasks.
 """
 
@@ -13,8 +13,8 @@ from time import monotonic
 from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
 from dqlite import _native, exceptions
-from dqlite._connect_options import Options
 from dqlite._core.executor import Executor
+from dqlite._core.options import Options
 
 MIN_TIMEOUT_S: Final = 0.001
 """The timeout of a transaction whose time has passed while it waited for a connection."""

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import contextlib
+from collections.abc import Callable, Generator
+from typing import Any
 
-from dqlite._connect_options import Timeout
+from dqlite import _native, exceptions
 from dqlite._core.executor import RUN, Executor
+from dqlite._core.options import Timeout
 from dqlite._core.transaction_control import TransactionControl
-from dqlite._sql import scripts
+from dqlite._sql.text import shortened
 
 
 async def run_script(
@@ -21,7 +24,7 @@ async def run_script(
 ) -> None:
     """Run the statements of a script; `timeout` limits each one."""
     core.check_outside_call()
-    split = scripts.statements(script, foreign_keys=core.options.foreign_keys)
+    split = statements(script, foreign_keys=core.options.foreign_keys)
     for _, sql in split:
         core.check_outside_call(sql)  # a callback may be forbidden to end the transaction
 
@@ -33,5 +36,35 @@ async def run_script(
 
         with core.allowing("nothing"):
             for index, (line, sql) in enumerate(split):
-                with scripts.placed(index, line, sql):
+                with placed(index, line, sql):
                     on_result(await core.perform(RUN, sql, (), timeout, control))
+
+
+def statements(script: str, *, foreign_keys: bool = True) -> list[tuple[int, str]]:
+    """Return the statements of a script, each with its line number.
+
+    Dumps of SQLite databases are changed where a node would refuse them. `foreign_keys` is the
+    option of the connection.
+    """
+    given: Any = script
+    if not isinstance(given, str):
+        text = f"a script must be str, not {type(given).__name__}"
+        raise exceptions.ProgrammingError(text, outcome="not_sent")
+    split = _native.split_lines(script)
+    if "BEGIN TRANSACTION" not in script:
+        return split
+    from dqlite._core.backup import dump  # noqa: PLC0415 - it imports sqlite3
+
+    return dump.loadable(split, foreign_keys=foreign_keys)
+
+
+@contextlib.contextmanager
+def placed(index: int, line: int, sql: str = "") -> Generator[None, None, None]:
+    """Add the position of the statement to an error."""
+    try:
+        yield
+    except exceptions.Error as error:
+        error.index, error.line = index, line
+        place = f"line {line} of the script, statement {index}"
+        error.message += f" ({place}: {shortened(sql)})" if sql else f" ({place})"
+        raise

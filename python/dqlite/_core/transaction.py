@@ -11,9 +11,9 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar, get_args
 
 from dqlite import _native, exceptions
-from dqlite._connect_options import Timeout, deadline_after
 from dqlite._core import enclosing
 from dqlite._core.executor import Executor
+from dqlite._core.options import Timeout, deadline_after
 from dqlite._core.session.session_state import refuse_released
 from dqlite._core.transaction_control import TransactionControl, begin_statement, check_readonly
 from dqlite._sql.parameters import is_repeatable

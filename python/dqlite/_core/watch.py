@@ -8,9 +8,9 @@ from types import SimpleNamespace
 from typing import Any, Final, Literal
 
 from dqlite import _native, exceptions
-from dqlite._connect_options import Timeout, deadline_after, seconds_left
 from dqlite._core.executor import Executor
 from dqlite._core.finalizer import skipped_at_exit
+from dqlite._core.options import Timeout, deadline_after, seconds_left
 
 _FOREVER: Final = float("inf")
 

@@ -1,1 +1,1 @@
-"""Helpers of `dqlite.Node`: its events, its log and its executable."""
+"""Helpers of `dqlite.Node`: its options, its events, its log and its executable."""

@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from dqlite import _native, exceptions
+from dqlite._core.platform import EXECUTABLE, executable
 from dqlite._node_types import Engine
-from dqlite._platform import EXECUTABLE, executable
 
 if TYPE_CHECKING:
     from dqlite.connection import Connection

@@ -5,7 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 from dqlite import _native
-from dqlite._connect_options import TLS, Host, SecretTLS
+from dqlite._connect_options import TLS
+from dqlite._core.options import Host, SecretTLS
 from dqlite._node_types import Engine
 
 

@@ -13,10 +13,10 @@ from pathlib import Path
 from typing import Any, Final, NoReturn
 
 from dqlite import _native, exceptions
-from dqlite._backup.dump import dump_of_shell
-from dqlite._connect_options import NO_FOREIGN_KEYS
+from dqlite._core.backup.dump import dump_of_shell
 from dqlite._core.executor import RUN, Executor
 from dqlite._core.functions import FunctionKey, FunctionTable
+from dqlite._core.options import NO_FOREIGN_KEYS
 from dqlite._core.transaction import Block
 from dqlite._redirect._private import CONNECTION
 from dqlite._redirect.served import served_by

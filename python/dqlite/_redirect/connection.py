@@ -8,10 +8,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from dqlite import _native, exceptions
-from dqlite._backup.database_files import DatabaseFiles
 from dqlite._blocking.executor import finish
-from dqlite._connect_options import Timeout
+from dqlite._core.backup.database_files import DatabaseFiles
 from dqlite._core.executor import Executor
+from dqlite._core.options import Timeout
 from dqlite._redirect.backup import backup, functions_for_copy, replace_content
 from dqlite._redirect.served import Served, served_by
 from dqlite._redirect.subclasses import describe, new_cursor

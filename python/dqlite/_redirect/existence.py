@@ -10,7 +10,7 @@ from contextlib import closing, suppress
 from typing import Any, Final
 
 from dqlite import exceptions
-from dqlite._connect_options import options
+from dqlite._core.options import options
 from dqlite._redirect import placeholder
 from dqlite._redirect.paths import RedirectedPath, resolved
 from dqlite._sql.text import OWN_PREFIX

@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from dqlite._connect_options import Target
+from dqlite._core.options import Target
 from dqlite._redirect import placeholder
 from dqlite._redirect.hold import Hold
 from dqlite._redirect.placeholder import MIN_DATABASE_BYTES

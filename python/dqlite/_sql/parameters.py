@@ -56,3 +56,7 @@ def one_set(params: object) -> tuple[Any, ...]:
         text = f"parameters must be a sequence or a mapping, not {kind}"
         raise exceptions.ProgrammingError(text)
     return (tuple(cast("Sequence[Any]", params)),)
+
+
+Statement: TypeAlias = str | tuple[str, Params]
+"""A statement of a batch: its text, or its text and its parameters."""

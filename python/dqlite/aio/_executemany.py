@@ -6,8 +6,8 @@ from collections.abc import AsyncIterable, Iterable
 from typing import Any, Final
 
 from dqlite import _native, exceptions
-from dqlite._connect_options import Timeout, deadline_after, seconds_left
 from dqlite._core.executor import Executor
+from dqlite._core.options import Timeout, deadline_after, seconds_left
 from dqlite._core.transaction import all_or_nothing
 from dqlite._core.transaction_control import TransactionControl
 from dqlite._sql.parameters import Params

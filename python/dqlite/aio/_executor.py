@@ -10,9 +10,9 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 from dqlite import _native, exceptions
-from dqlite._connect_options import Options, Timeout, deadline_after, seconds_left
 from dqlite._core import enclosing, executor
 from dqlite._core.functions import Callee
+from dqlite._core.options import Options, Timeout, deadline_after, seconds_left
 from dqlite.aio import _event_loop
 
 T = TypeVar("T")

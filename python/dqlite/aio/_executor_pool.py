@@ -9,8 +9,8 @@ from time import monotonic
 from typing import Any, NoReturn, TypeAlias
 
 from dqlite import _native, exceptions
-from dqlite._connect_options import Options, deadline_after, seconds_left
 from dqlite._core import after_fork, lending
+from dqlite._core.options import Options, deadline_after, seconds_left
 from dqlite._core.pool_state import Member, PoolLimits, PoolState
 from dqlite.aio import _event_loop
 from dqlite.aio._executor import Executor

@@ -8,7 +8,7 @@ from time import monotonic
 from typing import Final, TypeAlias
 
 from dqlite import _native, exceptions
-from dqlite._connect_options import Timeout
+from dqlite._core.options import Timeout
 from dqlite._core.pool_state import Member
 from dqlite.aio import _event_loop
 from dqlite.aio._executor import Executor

@@ -9,7 +9,8 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
 from dqlite import client as sync
-from dqlite._connect_options import TLS, Host, Secret, Security, Target
+from dqlite._connect_options import TLS
+from dqlite._core.options import Host, Secret, Security, Target
 from dqlite.aio._event_loop import in_thread
 from dqlite.aio.connection import Connecting, connect
 from dqlite.aio.stores import NodeStore

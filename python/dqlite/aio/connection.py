@@ -11,16 +11,7 @@ from types import EllipsisType, TracebackType
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar, cast
 
 from dqlite import _native, exceptions
-from dqlite._connect_options import (
-    BYTES_MAX,
-    TLS,
-    Options,
-    Secret,
-    Target,
-    Timeout,
-    Types,
-    options_among,
-)
+from dqlite._connect_options import TLS
 from dqlite._core import batch, changes, watch
 from dqlite._core import transaction_retry as _transaction_retry
 from dqlite._core.connection import SharedConnection
@@ -30,12 +21,21 @@ from dqlite._core.coordination.lease import LeaseCore
 from dqlite._core.coordination.queue import QueueCore
 from dqlite._core.executor import PING, RUN
 from dqlite._core.finalizer import skipped_at_exit
+from dqlite._core.options import (
+    BYTES_MAX,
+    Options,
+    Secret,
+    Target,
+    Timeout,
+    Types,
+    options_among,
+)
 from dqlite._core.script import run_script
 from dqlite._core.session.session_state import refuse_released
 from dqlite._core.transaction import Mode, begin, send_unsent_begin
 from dqlite._core.transaction_retry import UNSET
-from dqlite._sql.parameters import Params, arguments
-from dqlite._statement_batch import Statement, StatementResult
+from dqlite._sql.parameters import Params, Statement, arguments
+from dqlite._statement_batch import StatementResult
 from dqlite.aio import _event_loop
 from dqlite.aio._event_loop import in_thread
 from dqlite.aio._executemany import perform_many
@@ -52,7 +52,7 @@ from dqlite.rows import RowFactory, Shape, record_row, shape_of
 
 if TYPE_CHECKING:
     from dqlite import bulk
-    from dqlite._backup.copies import BackupTarget
+    from dqlite._core.backup.copies import BackupTarget
 
 T = TypeVar("T")
 
@@ -589,7 +589,7 @@ class Connection(SharedConnection[Executor]):
 
         All lines come from one consistent copy. `filter` is a LIKE pattern for names.
         """
-        from dqlite._backup import copies  # noqa: PLC0415 - it imports sqlite3
+        from dqlite._core.backup import copies  # noqa: PLC0415 - it imports sqlite3
 
         lines = copies.iterdump(self._files(), filter)
         while some := await in_thread(partial(copies.next_lines, lines)):
@@ -614,14 +614,14 @@ class Connection(SharedConnection[Executor]):
 
         ProgrammingError if the database was never written to; `iterdump` and `serialize` agree.
         """
-        from dqlite._backup import copies  # noqa: PLC0415 - it imports sqlite3
+        from dqlite._core.backup import copies  # noqa: PLC0415 - it imports sqlite3
 
         options: Any = {"pages": pages, "progress": progress, "name": name, "sleep": sleep}
         await in_thread(partial(copies.backup, self._files(), target, **options))
 
     async def serialize(self, *, name: str = "main") -> bytes:
         """Return the database file, ready for ``sqlite3.Connection.deserialize``."""
-        from dqlite._backup import copies  # noqa: PLC0415 - it imports sqlite3
+        from dqlite._core.backup import copies  # noqa: PLC0415 - it imports sqlite3
 
         return await in_thread(partial(copies.serialize, self._files(), name))
 

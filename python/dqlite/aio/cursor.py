@@ -7,9 +7,9 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final
 
 from dqlite import _native, arrow, exceptions
-from dqlite._connect_options import Timeout
 from dqlite._core.cursor import ALL_ROWS, StreamedCursor
 from dqlite._core.finalizer import skipped_at_exit
+from dqlite._core.options import Timeout
 from dqlite._core.unread_rows import UnreadRows, is_sql_error
 from dqlite.aio import _event_loop
 from dqlite.aio._pending import PendingResult

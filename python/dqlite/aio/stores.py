@@ -7,8 +7,8 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Protocol, runtime_checkable
 
-from dqlite._connect_options import Host
-from dqlite._discovery import cluster_yaml
+from dqlite._core.options import Host
+from dqlite.aio._discovery import cluster_yaml
 from dqlite.aio._event_loop import in_thread
 from dqlite.client import NodeInfo, Role
 

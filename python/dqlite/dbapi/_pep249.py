@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from dqlite import exceptions
-from dqlite._connect_options import Options, options_among
+from dqlite._core.options import Options, options_among
 
 
 class ErrorAttributes:

@@ -12,8 +12,8 @@ from functools import lru_cache, partial
 from typing import Any, cast
 
 from dqlite import _native, exceptions
-from dqlite._connect_options import Options, Target, Timeout
 from dqlite._core.cursor import BatchResult
+from dqlite._core.options import Options, Target, Timeout
 from dqlite._sql.text import pragma
 from dqlite.dbapi import _config, connection, cursor
 from dqlite.dbapi._adapters import Converters, adapted

@@ -8,8 +8,9 @@ from types import EllipsisType, TracebackType
 from typing import Any
 
 from dqlite import connection, exceptions
-from dqlite._connect_options import BYTES_MAX, TLS, Options, Secret, Target, Timeout, Types
+from dqlite._connect_options import TLS
 from dqlite._core.consistency import Consistency
+from dqlite._core.options import BYTES_MAX, Options, Secret, Target, Timeout, Types
 from dqlite._core.transaction_control import LEGACY_TRANSACTION_CONTROL, TransactionControl
 from dqlite._sql.parameters import Params
 from dqlite.dbapi._adapters import FOR_FRAMEWORKS, WITH_DEFAULTS

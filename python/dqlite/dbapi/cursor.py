@@ -8,8 +8,8 @@ from functools import partial
 from typing import Any
 
 from dqlite import _native, cursor
-from dqlite._connect_options import Timeout
 from dqlite._core.cursor import BatchResult, Description
+from dqlite._core.options import Timeout
 from dqlite._core.unread_rows import RowMaker
 from dqlite._sql.parameters import Params, converted, one_set
 from dqlite.dbapi import _declared_types

@@ -21,25 +21,20 @@ from django.db.utils import DatabaseErrorWrapper
 from django.utils.asyncio import async_unsafe
 
 from dqlite import dbapi, exceptions
-from dqlite._connect_options import Options, options
 from dqlite._core.consistency import ReadLevel, connection_for
+from dqlite._core.options import Options, options
 from dqlite._core.session.session_state import confirming
 from dqlite._core.transaction_control import TransactionControl
-from dqlite._embedding import Embedding
+from dqlite._frameworks.embedding import Embedding
 from dqlite._sql.parameters import converted, is_repeatable
-from dqlite.django import (
-    _atomic_requests,
-    _checks,
-    _migrate,
-    _private,
-    _requests,
-    _server,
-    _settings,
-)
-from dqlite.django._driver import DriverConnection
-from dqlite.django._migration_state import MigrationState
-from dqlite.django._shared_options import shared_options
-from dqlite.django._transaction_modes import Purpose, TransactionModes
+from dqlite.django import _private, _settings
+from dqlite.django._migrations import migrate
+from dqlite.django._migrations.state import MigrationState
+from dqlite.django._settings import checks, server
+from dqlite.django._settings.shared_options import shared_options
+from dqlite.django._transactions import atomic_requests, requests
+from dqlite.django._transactions.driver import DriverConnection
+from dqlite.django._transactions.modes import Purpose, TransactionModes
 from dqlite.django.client import DatabaseClient
 from dqlite.django.creation import DatabaseCreation
 from dqlite.django.features import DatabaseFeatures
@@ -50,10 +45,10 @@ from dqlite.django.schema import DatabaseSchemaEditor
 _NO_GUARD: Final = nullcontext()
 
 _private.check_overrides()
-_migrate.install()
-_server.install()
-_atomic_requests.install()
-_checks.install()
+migrate.install()
+server.install()
+atomic_requests.install()
+checks.install()
 
 
 class DatabaseWrapper(sqlite.DatabaseWrapper):
@@ -230,7 +225,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
 
         # Under ASGI, no later request could use the connection.
         has_default = self.settings_dict["CONN_MAX_AGE"] == 0
-        is_asgi = _requests.present_server() == "asgi"
+        is_asgi = requests.present_server() == "asgi"
         if has_default and _settings.is_embedded(self.settings_dict) and not is_asgi:
             _private.keep_open(self)
 
@@ -249,10 +244,10 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     def get_new_connection(self, conn_params: dict[str, Any]) -> dbapi.Connection:
         """Connect to the leader."""
         if isinstance(cluster := conn_params.get("target"), Embedding):
-            if _requests.present_server() is None:
-                _server.make_reachable(cluster, self.alias)
+            if requests.present_server() is None:
+                server.make_reachable(cluster, self.alias)
             else:
-                _server.serve_for_request(cluster, self.alias)
+                server.serve_for_request(cluster, self.alias)
             cluster.check_node()
 
         arguments = (dict(conn_params), self.enforces_foreign_keys)
@@ -263,7 +258,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         core.set_migrating(migrating=self._migrations.is_migrating)
         core.unsent_begin = partial(_unsent_begin, weakref.ref(self))
         self._set_up_sessions(connection)
-        _requests.follow_request(core)
+        requests.follow_request(core)
 
         if not self._reads_locally():  # else the first write searches the leader
             connection.open()

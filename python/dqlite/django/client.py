@@ -13,9 +13,8 @@ from django.db import DEFAULT_DB_ALIAS
 from django.db.backends.base.client import BaseDatabaseClient
 
 from dqlite import _native
-from dqlite._connect_options import HasTLS, Host, SecretTLS, Security, hosts
-from dqlite.django import _server
-from dqlite.django._settings import embedding_of, is_socket, security_in, target_in
+from dqlite._core.options import HasTLS, Host, SecretTLS, Security, hosts
+from dqlite.django._settings import embedding_of, is_socket, security_in, server, target_in
 
 
 class DatabaseClient(BaseDatabaseClient):
@@ -53,7 +52,7 @@ class DatabaseClient(BaseDatabaseClient):
     def runshell(self, parameters: Any) -> None:
         """Run the shell. A project that embeds its node starts it first, as for any command."""
         if cluster := embedding_of(self.connection.settings_dict, self.connection.alias):
-            _server.make_reachable(cluster, self.connection.alias)
+            server.make_reachable(cluster, self.connection.alias)
         super().runshell(parameters)
 
 

@@ -11,7 +11,7 @@ from typing import Any, Final
 from django.db import OperationalError
 from django.db.models.sql import compiler
 
-from dqlite.django.expressions import REPLACEABLE, compiled
+from dqlite.django._sql.expressions import REPLACEABLE, compiled
 
 _LACKING: Final = re.compile(
     r"no such function: (django_\w+|[lr]pad|repeat|reverse|bitxor|bit_(and|or|xor))\b"

@@ -10,7 +10,7 @@ from django.db.backends.base.creation import TEST_DATABASE_PREFIX, BaseDatabaseC
 
 from dqlite._native import quote_identifier
 from dqlite.django._settings import is_embedded
-from dqlite.django._test_node import follow_to_test_node, move_to_test_node
+from dqlite.django._settings.test_node import follow_to_test_node, move_to_test_node
 
 _OWN: Final = "name NOT LIKE 'sqlite~_%' ESCAPE '~'"
 """Excludes SQLite's own tables, such as sqlite_sequence, which cannot be dropped."""

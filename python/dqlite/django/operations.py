@@ -12,8 +12,8 @@ from django.conf import settings
 from django.db import DatabaseError, OperationalError
 from django.db.backends.sqlite3 import operations as sqlite
 
-from dqlite.django import temporal, time_zones
-from dqlite.django.expressions import Compiled, named
+from dqlite.django._sql import temporal, time_zones
+from dqlite.django._sql.expressions import Compiled, named
 
 FOR_UPDATE: Final = "/* FOR UPDATE */"
 """SQLite has no such clause. A cursor takes the write lock for a statement with this comment."""

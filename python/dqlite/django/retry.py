@@ -24,8 +24,8 @@ from django.db import transaction as django_transaction
 from dqlite import exceptions
 from dqlite._blocking.executor import finish
 from dqlite._core.transaction_retry import UNSET, TokenUsed, TransactionAttempts, is_commit_of_work
-from dqlite.django._commit_marker import CommitMarker
-from dqlite.django._other_aliases import CommittedInPart, OtherAliases
+from dqlite.django._transactions.commit_marker import CommitMarker
+from dqlite.django._transactions.other_aliases import CommittedInPart, OtherAliases
 from dqlite.django.base import DatabaseWrapper
 
 __all__ = ["run_atomic"]

@@ -15,10 +15,11 @@ from typing import Any
 from alembic.ddl.sqlite import SQLiteImpl
 from alembic.runtime.migration import MigrationContext
 
-from dqlite.sqlalchemy import _foreign_keys, _migrations, _private, _transactions
-from dqlite.sqlalchemy._broken_keys import BrokenKeyCheck
+from dqlite.sqlalchemy import _migrations, _private, _transactions
 from dqlite.sqlalchemy._connection import session_state
-from dqlite.sqlalchemy._orphans import OrphanCheck
+from dqlite.sqlalchemy._migrations import foreign_keys
+from dqlite.sqlalchemy._migrations.broken_keys import BrokenKeyCheck
+from dqlite.sqlalchemy._migrations.orphans import OrphanCheck
 from dqlite.sqlalchemy.base import BaseDialect
 
 
@@ -64,7 +65,7 @@ def _migrating(context: MigrationContext) -> Generator[None]:
 
     # The keys return last. Before the run has undone a failed revision, that would commit its DDL.
     with ExitStack() as after_run, _migrations.running_alone(connection):
-        were_enforced = after_run.enter_context(_foreign_keys.suspended(connection))
+        were_enforced = after_run.enter_context(foreign_keys.suspended(connection))
 
         # Many an env.py switches the keys off, and not on again. So the pool replaces its
         # connection. Switching them on would be wrong if a `connect` event has switched them off.
@@ -85,7 +86,7 @@ def _checking_revision(
     check = OrphanCheck(core)
     with _migrations.errors_of_sqlalchemy():
         # An earlier revision may have ended with `PRAGMA foreign_keys = ON`.
-        _migrations.run_unnoticed(connection, _foreign_keys.switch_off(core))
+        _migrations.run_unnoticed(connection, foreign_keys.switch_off(core))
         _migrations.run_unnoticed(connection, check.begin())
         _migrations.run_unnoticed(connection, keys.before_revision())
 
@@ -105,7 +106,7 @@ def _rebuilding(context: MigrationContext) -> _private.Block:
         return nullcontext()
     if _migrations.has_lease(context.connection):
         return nullcontext()
-    return _foreign_keys.suspended(context.connection)
+    return foreign_keys.suspended(context.connection)
 
 
 _private.wrap_run_migrations(_run_migrations)

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from dqlite._blocking.executor import BlockingExecutor
-from dqlite._connect_options import Options
 from dqlite._core.executor import Executor
+from dqlite._core.options import Options
 from dqlite._core.transaction_control import TransactionControl
-from dqlite._discovery.dial_bridge import DialBridgeThread
+from dqlite.aio._discovery.dial_bridge import DialBridgeThread
 from dqlite.dbapi.connection import Connection
 
 if TYPE_CHECKING:

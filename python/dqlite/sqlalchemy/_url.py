@@ -11,13 +11,14 @@ from sqlalchemy import exc
 from sqlalchemy.engine import URL, make_url
 
 from dqlite import _native, exceptions
-from dqlite._connect_options import TLS, chosen_security
-from dqlite._core.read_committed import READ_COMMITTED, is_read_committed
+from dqlite._connect_options import TLS
+from dqlite._core.options import chosen_security
 from dqlite._core.transaction_control import SessionMode
-from dqlite._embedding import Embedding, embedding, take_node_options
+from dqlite._frameworks.embedding import Embedding, embedding, take_node_options
+from dqlite._frameworks.read_committed import READ_COMMITTED, is_read_committed
 
 if TYPE_CHECKING:
-    from dqlite._connect_options import HasHosts
+    from dqlite._core.options import HasHosts
 
 DEFAULT_PORT: Final = 9001
 DEFAULT_DATABASE: Final = "default"

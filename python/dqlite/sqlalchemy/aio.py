@@ -10,13 +10,13 @@ from sqlalchemy.connectors.asyncio import AsyncAdapt_dbapi_cursor, AsyncAdapt_db
 from sqlalchemy.engine import URL
 
 from dqlite import dbapi
-from dqlite._connect_options import Options
-from dqlite._discovery.dial_bridge import DialBridge, reject_all
-from dqlite._discovery.leader_request import DialFunc
+from dqlite._core.options import Options
+from dqlite.aio._discovery.dial_bridge import DialBridge, reject_all
+from dqlite.aio._discovery.leader_request import DialFunc
 from dqlite.aio._executor import Executor
 from dqlite.aio.dbapi import Connection
 from dqlite.sqlalchemy import _private
-from dqlite.sqlalchemy._execution import DqliteExecutionContext
+from dqlite.sqlalchemy._events.execution import DqliteExecutionContext
 from dqlite.sqlalchemy._private import await_ as _await
 from dqlite.sqlalchemy._transactions import ChosenLevel, EngineControl
 from dqlite.sqlalchemy.base import BaseDialect, DqliteDialect, session_options

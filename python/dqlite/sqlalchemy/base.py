@@ -14,30 +14,27 @@ from sqlalchemy.engine import URL
 from sqlalchemy.engine.characteristics import ConnectionCharacteristic
 
 from dqlite import __version__, dbapi, exceptions
-from dqlite._connect_options import HasHosts, Options, options
 from dqlite._core.consistency import ReadLevel
-from dqlite._core.read_committed import BUSY_TIMEOUT_S, READ_COMMITTED, is_read_committed
+from dqlite._core.options import HasHosts, Options, options
 from dqlite._core.transaction_control import SessionMode
-from dqlite._discovery.dial_bridge import DialBridgeThread, RedirectPolicy, reject_all
-from dqlite._discovery.leader_request import DialFunc
-from dqlite._embedding import Embedding
+from dqlite._frameworks.embedding import Embedding
+from dqlite._frameworks.read_committed import BUSY_TIMEOUT_S, READ_COMMITTED, is_read_committed
 from dqlite._sql.text import HAS_BUILT_IN_FUNCTIONS, OWN_PREFIX
-from dqlite.sqlalchemy import (
-    _create_all,
-    _drop_all,
-    _errors,
-    _first_savepoint,
-    _migrations,
-    _options,
-    _pool_events,
-    _private,
-    _read_committed,
-    _transactions,
-)
+from dqlite.aio._discovery.dial_bridge import DialBridgeThread, RedirectPolicy, reject_all
+from dqlite.aio._discovery.leader_request import DialFunc
+from dqlite.sqlalchemy import _errors, _migrations, _private, _transactions
 from dqlite.sqlalchemy._connection import EngineConnection, control_of, executor_of, session_state
-from dqlite.sqlalchemy._execution import DqliteExecutionContext
+from dqlite.sqlalchemy._events import (
+    create_all,
+    drop_all,
+    first_savepoint,
+    pool_events,
+    read_committed,
+)
+from dqlite.sqlalchemy._events.execution import DqliteExecutionContext
+from dqlite.sqlalchemy._transactions import connection_options
+from dqlite.sqlalchemy._transactions.watched_commit import watched_commit
 from dqlite.sqlalchemy._url import arguments, is_node_of_dqlitepy, target_of, with_hidden_secrets
-from dqlite.sqlalchemy._watched_commit import watched_commit
 from dqlite.sqlalchemy.compiler import DqliteCompiler, DqliteTypeCompiler
 from dqlite.sqlalchemy.types import Date, DateTime, Time
 
@@ -88,8 +85,8 @@ class BaseDialect(SQLiteDialect_pysqlite):
     def __init__(self, session_mode: SessionMode | None = None, **kw: Any) -> None:
         """Accept arguments of ``create_engine``; options in the URL take precedence."""
         _private.check_overrides()
-        _create_all.install()
-        _drop_all.install()
+        create_all.install()
+        drop_all.install()
 
         # SQLAlchemy compares the argument with the name that a connection reports.
         self._is_read_committed = is_read_committed(kw.get("isolation_level"))
@@ -120,7 +117,7 @@ class BaseDialect(SQLiteDialect_pysqlite):
             reads_alone = self._is_read_committed or is_local
             self.session_mode = "auto" if reads_alone else self.default_session_mode
         elif self._is_read_committed:
-            _read_committed.refuse_other_mode(self.session_mode)
+            read_committed.refuse_other_mode(self.session_mode)
 
     def reset_session_mode(self, driver: Any) -> None:
         """Give a driver's connection the mode of the engine."""
@@ -215,7 +212,7 @@ class BaseDialect(SQLiteDialect_pysqlite):
         if cls.is_async == engine.dialect.is_async:  # SQLAlchemy also calls the class of the URL
             engine.url = with_hidden_secrets(engine.url)
             _errors.register(engine)
-            _pool_events.register(engine.pool, is_async=cls.is_async)
+            pool_events.register(engine.pool, is_async=cls.is_async)
 
     def initialize(self, connection: Any) -> None:
         """Learn what the server supports."""
@@ -248,15 +245,15 @@ class BaseDialect(SQLiteDialect_pysqlite):
         if is_read_committed(options.get("isolation_level")):
             of_engine = self.session_mode if self._names_session_mode else "auto"
             mode = owner.get_execution_options().get("dqlite_session_mode", of_engine)
-            _read_committed.refuse_other_mode(mode)
+            read_committed.refuse_other_mode(mode)
 
     def _set_connection_characteristics(self, connection: Any, characteristics: Any) -> None:
         self._check_level(connection, characteristics)
-        _options.restore(connection)
+        connection_options.restore(connection)
         super()._set_connection_characteristics(  # pyright: ignore[reportUnknownMemberType]
             connection, characteristics
         )
-        _options.note_applied(connection, characteristics)
+        connection_options.note_applied(connection, characteristics)
 
     def do_execute(self, cursor: Any, statement: Any, parameters: Any, context: Any = None) -> None:
         """Execute a statement with parameters."""
@@ -282,7 +279,7 @@ class BaseDialect(SQLiteDialect_pysqlite):
 
     def do_commit(self, dbapi_connection: Any) -> None:
         """Commit, and release the lease of a migration that has left its commit to the caller."""
-        _read_committed.forget_transaction(dbapi_connection.dbapi_connection)
+        read_committed.forget_transaction(dbapi_connection.dbapi_connection)
         watched = watched_commit(dbapi_connection)
         try:
             super().do_commit(dbapi_connection)
@@ -300,7 +297,7 @@ class BaseDialect(SQLiteDialect_pysqlite):
 
     def do_rollback(self, dbapi_connection: Any) -> None:
         """Roll back, and release the lease of a migration, as `do_commit` does."""
-        _read_committed.forget_transaction(dbapi_connection.dbapi_connection)
+        read_committed.forget_transaction(dbapi_connection.dbapi_connection)
         if not _migrations.roll_back_after_ddl(self, dbapi_connection):
             super().do_rollback(dbapi_connection)
         _migrations.after_transaction(dbapi_connection)
@@ -308,9 +305,9 @@ class BaseDialect(SQLiteDialect_pysqlite):
     def do_savepoint(self, connection: Any, name: str) -> None:
         """Create a savepoint. At READ COMMITTED, none is sent before the first write."""
         if not connection.invalidated:
-            if _read_committed.begin_early_savepoint(connection, name):
+            if read_committed.begin_early_savepoint(connection, name):
                 return
-            _first_savepoint.note(connection, name)
+            first_savepoint.note(connection, name)
         super().do_savepoint(connection, name)
 
     def do_rollback_to_savepoint(self, connection: Any, name: str) -> None:
@@ -318,9 +315,9 @@ class BaseDialect(SQLiteDialect_pysqlite):
         if session_state(connection).broken:
             return
 
-        is_early = _read_committed.end_early_savepoint(connection, name)
-        if is_early or _first_savepoint.end(connection, name):
-            _read_committed.undo_all_writes(connection)
+        is_early = read_committed.end_early_savepoint(connection, name)
+        if is_early or first_savepoint.end(connection, name):
+            read_committed.undo_all_writes(connection)
         else:
             super().do_rollback_to_savepoint(connection, name)
 
@@ -331,8 +328,8 @@ class BaseDialect(SQLiteDialect_pysqlite):
             raise error
 
         if not connection.invalidated and not session_state(connection).broken:
-            is_early = _read_committed.end_early_savepoint(connection, name)
-            if is_early or _first_savepoint.leave_to_session(connection, name):
+            is_early = read_committed.end_early_savepoint(connection, name)
+            if is_early or first_savepoint.leave_to_session(connection, name):
                 return
         super().do_release_savepoint(connection, name)
 
@@ -344,14 +341,14 @@ class BaseDialect(SQLiteDialect_pysqlite):
         """Set a level. With SERIALIZABLE, a transaction begins with its first statement."""
         _transactions.set_level(dbapi_connection, level)
         if level == READ_COMMITTED:
-            _read_committed.enter(self, dbapi_connection)
+            read_committed.enter(self, dbapi_connection)
         else:
-            _read_committed.leave(dbapi_connection)
+            read_committed.leave(dbapi_connection)
 
     def reset_isolation_level(self, dbapi_conn: Any) -> None:
         """Return to the level of the engine, or to none: SERIALIZABLE is not the same as none."""
         _transactions.clear_level(dbapi_conn)
-        _read_committed.leave(dbapi_conn)
+        read_committed.leave(dbapi_conn)
 
         self._set_default_level(dbapi_conn)
         if _private.has_isolation_level(self):

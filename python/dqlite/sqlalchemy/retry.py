@@ -37,9 +37,9 @@ from dqlite._core.transaction_control import SessionMode, begin_statement, locks
 from dqlite._core.transaction_retry import UNSET, TokenUsed, TransactionAttempts, is_commit_of_work
 from dqlite.sqlalchemy._connection import fetch, session_state
 from dqlite.sqlalchemy._errors import commit_error
-from dqlite.sqlalchemy._other_binds import Attempt, OtherBind, listen
 from dqlite.sqlalchemy._transactions import begins_at_write
-from dqlite.sqlalchemy._watched_commit import WatchedCommit, watching
+from dqlite.sqlalchemy._transactions.other_binds import Attempt, OtherBind, listen
+from dqlite.sqlalchemy._transactions.watched_commit import WatchedCommit, watching
 from dqlite.sqlalchemy.base import BaseDialect, check_session_mode
 
 if TYPE_CHECKING:  # it needs greenlet, which SQLAlchemy 2.1 does not install by itself

@@ -10,8 +10,8 @@ from typing import Any, NoReturn
 
 from dqlite import _native
 from dqlite._core.finalizer import skipped_at_exit
-from dqlite._discovery.dial_bridge import DialBridge
-from dqlite._sql import scripts
+from dqlite._core.script import placed, statements
+from dqlite.aio._discovery.dial_bridge import DialBridge
 from dqlite.aio._executor import Executor
 from dqlite.exceptions import (
     InterfaceError,
@@ -105,8 +105,8 @@ class AsyncConnection(UnsupportedMethods, AsyncConnectionCalls):
 
     async def run_script(self, script: str) -> None:
         """Run the statements of a script."""
-        for index, (line, sql) in enumerate(scripts.statements(script)):
-            with scripts.placed(index, line):
+        for index, (line, sql) in enumerate(statements(script)):
+            with placed(index, line):
                 await self.run(_native.statement_verb(sql), sql, ())
 
     @contextlib.asynccontextmanager

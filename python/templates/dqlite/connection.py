@@ -12,18 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar, cast
 
 from dqlite import _compat, _native, exceptions
 from dqlite._blocking.executor import BlockingExecutor, finish
-from dqlite._connect_options import (
-    BYTES_MAX,
-    TLS,
-    Options,
-    Secret,
-    Target,
-    Timeout,
-    Types,
-    deadline_after,
-    options_among,
-    seconds_left,
-)
+from dqlite._connect_options import TLS
 from dqlite._core import batch, changes, watch
 from dqlite._core import transaction_retry as _transaction_retry
 from dqlite._core.batch import LAST_ROWID
@@ -35,15 +24,26 @@ from dqlite._core.coordination.queue import QueueCore
 from dqlite._core.cursor import BatchResult
 from dqlite._core.executor import PING, RUN
 from dqlite._core.finalizer import skipped_at_exit
+from dqlite._core.options import (
+    BYTES_MAX,
+    Options,
+    Secret,
+    Target,
+    Timeout,
+    Types,
+    deadline_after,
+    options_among,
+    seconds_left,
+)
 from dqlite._core.script import run_script
 from dqlite._core.session.session_state import refuse_released
 from dqlite._core.session.waiting import Allowed
 from dqlite._core.transaction import Mode, begin, send_unsent_begin
 from dqlite._core.transaction_control import SessionMode, TransactionControl
 from dqlite._core.transaction_retry import UNSET
-from dqlite._sql.parameters import Params, arguments
+from dqlite._sql.parameters import Params, Statement, arguments
 from dqlite._sql.text import CHANGING
-from dqlite._statement_batch import Statement, StatementResult
+from dqlite._statement_batch import StatementResult
 from dqlite.aio import _event_loop
 from dqlite.aio._event_loop import in_thread
 from dqlite.aio._executemany import perform_many
@@ -61,7 +61,7 @@ from templates.marks import ASYNC, async_only, sync_only, sync_positional_only
 
 if TYPE_CHECKING:
     from dqlite import bulk
-    from dqlite._backup.copies import BackupTarget
+    from dqlite._core.backup.copies import BackupTarget
 
 T = TypeVar("T")
 
@@ -910,7 +910,7 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
 
         All lines come from one consistent copy. `filter` is a LIKE pattern for names.
         """
-        from dqlite._backup import copies  # noqa: PLC0415 - it imports sqlite3
+        from dqlite._core.backup import copies  # noqa: PLC0415 - it imports sqlite3
 
         if ASYNC:
             lines = copies.iterdump(self._files(), filter)
@@ -938,14 +938,14 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
 
         ProgrammingError if the database was never written to; `iterdump` and `serialize` agree.
         """
-        from dqlite._backup import copies  # noqa: PLC0415 - it imports sqlite3
+        from dqlite._core.backup import copies  # noqa: PLC0415 - it imports sqlite3
 
         options: Any = {"pages": pages, "progress": progress, "name": name, "sleep": sleep}
         await in_thread(partial(copies.backup, self._files(), target, **options))
 
     async def serialize(self, *, name: str = "main") -> bytes:
         """Return the database file, ready for ``sqlite3.Connection.deserialize``."""
-        from dqlite._backup import copies  # noqa: PLC0415 - it imports sqlite3
+        from dqlite._core.backup import copies  # noqa: PLC0415 - it imports sqlite3
 
         return await in_thread(partial(copies.serialize, self._files(), name))
 

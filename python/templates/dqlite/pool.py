@@ -19,21 +19,22 @@ from typing import Any, Final, TypeVar, cast
 
 from dqlite import _compat, _native, exceptions
 from dqlite._blocking.executor import BlockingExecutor
-from dqlite._blocking.pooled_connection import Lender, LendingSettings, PooledConnection
-from dqlite._connect_options import TLS, Options, Secret, Target, Timeout, Types, options_among
+from dqlite._connect_options import TLS
 from dqlite._core import enclosing
 from dqlite._core.consistency import Consistency, ReadLevel
 from dqlite._core.coordination.companions import Companions
 from dqlite._core.coordination.lease import LeaseCore
 from dqlite._core.coordination.queue import QueueCore
 from dqlite._core.finalizer import skipped_at_exit
+from dqlite._core.options import Options, Secret, Target, Timeout, Types, options_among
 from dqlite._core.pool import SharedPool
 from dqlite._core.pool_state import MIN_TIMEOUT_S, PoolLimits, shorter
 from dqlite._core.transaction import Mode
 from dqlite._core.transaction_control import TransactionControl
 from dqlite._core.transaction_retry import UNSET
-from dqlite._sql.parameters import Params
-from dqlite._statement_batch import Statement, StatementResult
+from dqlite._pool.pooled_connection import Lender, LendingSettings, PooledConnection
+from dqlite._sql.parameters import Params, Statement
+from dqlite._statement_batch import StatementResult
 from dqlite.aio._executor import Executor
 from dqlite.aio._executor_pool import ExecutorPool
 from dqlite.aio._pool_hooks import PoolHooks
@@ -49,7 +50,7 @@ from templates.marks import ASYNC, async_only, sync_only, sync_positional_only
 if ASYNC:
     from dqlite.aio._pool_hooks import Hook
 else:
-    from dqlite._blocking.pooled_connection import Hook
+    from dqlite._pool.pooled_connection import Hook
 
 T = TypeVar("T")
 

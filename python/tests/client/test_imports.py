@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import ast
+import pickle
 from functools import cache
 from graphlib import TopologicalSorter
 from pathlib import Path
+
+import pytest
 
 PYTHON = Path(__file__).parents[2]
 MODULES = {
@@ -17,6 +20,52 @@ NATIVE = "dqlite._native"
 # A connection makes the objects of these modules, and they give the connection back to the caller.
 # Like a child module in Rust, each may name its parent, but only as a type.
 CHILDREN_OF_CONNECTION = {"cursor", "leases", "queues", "statement"}
+
+# Pickles that programs have stored contain these names, so these modules must keep them.
+PICKLED = {
+    "_change_set": "Change ChangeSet",
+    "_connect_options": "TLS",
+    "_exception_bridge": "reclassify",
+    "_job_record": "JobRecord LeaseHolder",
+    "_node_types": "Engine Stopped",
+    "_query_log": "LoggedQuery",
+    "_statement_batch": "StatementResult",
+    "sqlalchemy._errors": "EndedTransactionError ReadOnlyError",
+    "sqlalchemy._url": "_URLWithSecrets",
+}
+
+# The modules and folders of each package, from the bottom up. Each imports only those before it.
+LAYERS = {
+    "dqlite": """
+        exceptions
+        _change_set _connect_options _exception_bridge _job_record _node_types _query_log
+        _statement_batch
+        _sql
+        _core
+        _blocking _compat
+        wire rows arrow transfer transaction changes watch cursor statement bulk leases queues
+        worker connection client codes
+        _pool pool
+        dbapi types peewee tortoise
+        _node node
+        _redirect redirect
+        aio testing
+        _frameworks django sqlalchemy
+        __main__
+    """,
+    "dqlite.django": """
+        _private _settings _sql
+        skips features compiler operations introspection schema creation client
+        _migrations _transactions
+        base
+        sqlite3 apps reads retry _schedules tasks management
+    """,
+    "dqlite.sqlalchemy": """
+        _private _url _connection _errors
+        _transactions _migrations _events
+        types compiler base aio sqlite retry _alembic
+    """,
+}
 
 
 def imported_by(tree: ast.AST) -> list[str]:
@@ -43,17 +92,41 @@ def imports(module: str) -> set[str]:
 
 
 def test_imports_have_no_cycle():
-    assert "dqlite._backup.dump" in imports("dqlite._sql.scripts")  # inside a function
+    assert "dqlite._core.backup.dump" in imports("dqlite._core.script")  # inside a function
     assert "dqlite.cursor" in imports("dqlite.statement")  # for types
     order = TopologicalSorter({module: imports(module) for module in MODULES}).static_order()
     assert set(order) == set(MODULES)
 
 
-def test_core_reaches_no_public_module_but_the_exceptions():
-    reached = {module for module in MODULES if module.startswith("dqlite._core")}
-    while more := set().union(*map(imports, reached)) - reached:
-        reached |= more
-    assert {name for name in reached if not name.startswith("dqlite._")} == {"dqlite.exceptions"}
+@pytest.mark.parametrize("package", LAYERS)
+def test_no_import_points_to_a_higher_layer(package):
+    order = LAYERS[package].split()
+    parts = {
+        module: module.removeprefix(f"{package}.").partition(".")[0]
+        for module in MODULES
+        if module.startswith(f"{package}.")
+    }
+    assert set(parts.values()) == set(order)
+
+    backward = [
+        (module, imported)
+        for module, part in parts.items()
+        for imported in imports(module) & parts.keys()
+        if order.index(parts[imported]) > order.index(part)
+    ]
+    assert backward == []
+
+
+def test_private_modules_at_the_top_are_those_that_pickles_name():
+    private = {path.stem for path in PYTHON.glob("dqlite/_[a-z]*.py")}
+    assert private == {module for module in PICKLED if "." not in module} | {"_compat"}
+
+
+@pytest.mark.parametrize("module", PICKLED)
+def test_names_in_stored_pickles_can_be_loaded(module):
+    for name in PICKLED[module].split():
+        loaded = pickle.loads(f"cdqlite.{module}\n{name}\n.".encode())
+        assert (loaded.__module__, loaded.__name__) == (f"dqlite.{module}", name)
 
 
 def test_deprecated_names_are_imported_only_where_programs_expect_them():

@@ -15,7 +15,7 @@ import pytest
 
 import dqlite
 import dqlite.aio
-from dqlite._discovery.dial_bridge import DialBridgeThread
+from dqlite.aio._discovery.dial_bridge import DialBridgeThread
 from dqlite.testing import free_addresses
 
 HOUR = 3600

@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 import pytest
 
-from dqlite.django import time_zones
+from dqlite.django._sql import time_zones
 
 ZONES = [
     "Africa/Casablanca",  # irregular changes until 2087

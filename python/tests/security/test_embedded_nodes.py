@@ -15,7 +15,7 @@ from sqlalchemy.ext.asyncio import create_async_engine
 import dqlite
 import dqlite.sqlalchemy
 from dqlite import _native
-from dqlite._embedding import Embedding
+from dqlite._frameworks.embedding import Embedding
 
 SECRET = "b7e4a90c52d1436f8e0b6fd93c7a1258"
 ENGINE = """

@@ -19,7 +19,7 @@ import dqlite
 import dqlite.connection
 import dqlite.dbapi
 from dqlite import codes, wire
-from dqlite._connect_options import options
+from dqlite._core.options import options
 
 ENDLESS = "with recursive n(i) as (select 1 union all select i + 1 from n) select count(*) from n"
 COUNT = ENDLESS.replace("count(*)", "i")

@@ -11,7 +11,7 @@ import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.util import greenlet_spawn
 
-from dqlite._embedding import Embedding
+from dqlite._frameworks.embedding import Embedding
 from dqlite.sqlalchemy import url as sa_url
 
 

@@ -82,7 +82,7 @@ fn manual_matches_table() {
 
 #[test]
 fn python_class_matches_table() {
-    let file = "python/dqlite/_node_options.py";
+    let file = "python/dqlite/_node/options.py";
     let text = read(file);
     let end = "\n\ndef present(";
     let (before, rest) = text.split_once("class NodeOptions(").expect("the class");

@@ -1,4 +1,4 @@
-//! The rules by which a machine finds itself among the members, for `dqlite._embedding`.
+//! The rules by which a machine finds itself among the members, for `dqlite._frameworks.embedding`.
 
 use std::path::PathBuf;
 

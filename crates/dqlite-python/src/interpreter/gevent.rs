@@ -55,7 +55,7 @@ pub(crate) fn wait(
     let seconds = until
         .saturating_duration_since(Instant::now())
         .as_secs_f64();
-    let module = py.import(intern!(py, "dqlite._gevent"))?;
+    let module = py.import(intern!(py, "dqlite._blocking.gevent_wait"))?;
     module
         .call_method1(intern!(py, "wait"), (readers, writers, seconds))?
         .extract()

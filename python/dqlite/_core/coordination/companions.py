@@ -12,11 +12,11 @@ from typing import Any, Final
 from weakref import WeakValueDictionary
 
 from dqlite import _native, exceptions
-from dqlite._connect_options import Options, deadline_after, seconds_left
 from dqlite._core import after_fork
 from dqlite._core.consistency import ReadLevel
 from dqlite._core.coordination.tables import RESULT, migrate
 from dqlite._core.executor import Executor
+from dqlite._core.options import Options, deadline_after, seconds_left
 from dqlite._core.transaction import is_in_own_transaction
 from dqlite._core.watch import wait_for_commit
 

@@ -6,7 +6,6 @@ import os
 from typing import Any, Final, Literal, cast
 
 from dqlite import _native, exceptions
-from dqlite._connect_options import deadline_after
 from dqlite._core.coordination.companions import (
     TRANSIENT,
     Companions,
@@ -15,6 +14,7 @@ from dqlite._core.coordination.companions import (
 )
 from dqlite._core.coordination.tables import RESULT
 from dqlite._core.executor import Executor
+from dqlite._core.options import deadline_after
 from dqlite._core.transaction import is_in_own_transaction
 from dqlite._core.transaction_control import TransactionControl
 from dqlite._job_record import decoded, encoded

@@ -6,7 +6,6 @@ import os
 from typing import Any
 
 from dqlite import _native, exceptions
-from dqlite._connect_options import deadline_after, seconds_left
 from dqlite._core.coordination import tables
 from dqlite._core.coordination.companions import (
     TRANSIENT,
@@ -16,6 +15,7 @@ from dqlite._core.coordination.companions import (
     refuse_transaction,
 )
 from dqlite._core.executor import Executor
+from dqlite._core.options import deadline_after, seconds_left
 from dqlite._core.transaction import is_in_own_transaction
 from dqlite._job_record import LeaseHolder, encoded, holder_of
 

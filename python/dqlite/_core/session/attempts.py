@@ -6,8 +6,8 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
 from dqlite import _native, exceptions
-from dqlite._connect_options import Options, seconds_left
 from dqlite._core import consistency
+from dqlite._core.options import Options, seconds_left
 from dqlite._core.session.failover import Search, refusal
 from dqlite._core.session.near_reads import NearReads
 from dqlite._core.session.waiting import RUN, UNSENT

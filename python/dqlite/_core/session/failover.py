@@ -6,7 +6,7 @@ from copy import copy
 from typing import Any, Final, TypeAlias
 
 from dqlite import _native, exceptions
-from dqlite._connect_options import deadline_after, seconds_left
+from dqlite._core.options import deadline_after, seconds_left
 from dqlite._core.session.session_setup import SessionSetup, lost_in_set_up
 from dqlite._core.session.session_state import applying_settings
 from dqlite._core.session.waiting import RUN, UNSENT

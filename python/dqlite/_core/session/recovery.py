@@ -6,7 +6,7 @@ from time import monotonic
 from typing import TYPE_CHECKING, Final
 
 from dqlite import _native, exceptions
-from dqlite._connect_options import Options, Timeout, deadline_after
+from dqlite._core.options import Options, Timeout, deadline_after
 from dqlite._core.session.failover import Failover
 from dqlite._core.session.waiting import RUN, UNSENT
 

@@ -8,7 +8,7 @@ from time import monotonic
 from typing import TYPE_CHECKING, Any
 
 from dqlite import _native, exceptions
-from dqlite._connect_options import Options, seconds_left
+from dqlite._core.options import Options, seconds_left
 from dqlite._core.session.session_state import applying_settings
 from dqlite._core.session.waiting import RUN, UNSENT, Waiting
 

@@ -8,10 +8,10 @@ from copy import copy
 from typing import Any, Final, NoReturn
 
 from dqlite import _native, exceptions
-from dqlite._connect_options import Options, Types
 from dqlite._core.consistency import Consistency, ReadLevel, can_switch
 from dqlite._core.cursor import Shape
 from dqlite._core.functions import Callee, FunctionKind
+from dqlite._core.options import Options, Types
 from dqlite._exception_bridge import reclassify
 
 

@@ -10,10 +10,10 @@ from time import monotonic
 from typing import Any, Final
 
 from dqlite import _native, exceptions
+from dqlite._core.query_log import count
 from dqlite._core.session.attempts import Attempts
 from dqlite._core.session.waiting import RUN
 from dqlite._core.unread_rows import is_sql_error
-from dqlite._query_log import count
 
 _SAVEPOINT_OF_ORM: Final = re.compile(r'SAVEPOINT ("\w+"|sa_savepoint_\d+)', re.ASCII)
 """Only these are delayed, because they cannot have an error of syntax."""

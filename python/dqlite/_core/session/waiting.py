@@ -8,7 +8,7 @@ from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Final, Literal, TypeAlias, TypeVar
 
 from dqlite import _native, exceptions
-from dqlite._connect_options import Timeout
+from dqlite._core.options import Timeout
 from dqlite._core.session.session_state import SessionState
 
 T = TypeVar("T")

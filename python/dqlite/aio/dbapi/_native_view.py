@@ -7,8 +7,8 @@ from contextlib import asynccontextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from dqlite._connect_options import Timeout
 from dqlite._core import changes
+from dqlite._core.options import Timeout
 from dqlite._core.script import run_script
 from dqlite._core.transaction_control import TransactionControl
 from dqlite.aio._executor import Executor

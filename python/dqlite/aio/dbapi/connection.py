@@ -10,10 +10,11 @@ from types import EllipsisType, TracebackType
 from typing import Any, TypeVar
 
 from dqlite import _native, exceptions
-from dqlite._connect_options import BYTES_MAX, TLS, Secret, Target, Types
+from dqlite._connect_options import TLS
 from dqlite._core.consistency import Consistency, ReadLevel
 from dqlite._core.cursor import BatchResult
 from dqlite._core.executor import RUN
+from dqlite._core.options import BYTES_MAX, Secret, Target, Types
 from dqlite._core.script import run_script
 from dqlite._core.transaction_control import (
     AiosqliteControl,

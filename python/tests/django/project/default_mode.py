@@ -415,7 +415,7 @@ def pages_with_a_cache_in_the_database_take_turns():
 
 def page_locks_for_update_without_the_request():
     # Upstream and 0.4.0 ignore the request for the lock, as any node ignores this PRAGMA.
-    with mock.patch("dqlite.django._transaction_modes.TAKE_WRITE_LOCK", "PRAGMA unknown"):
+    with mock.patch("dqlite.django._transactions.modes.TAKE_WRITE_LOCK", "PRAGMA unknown"):
         page_locks_for_update()
 
 

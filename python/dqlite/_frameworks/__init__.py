@@ -1,0 +1,1 @@
+"""What the backends for Django and SQLAlchemy share."""

@@ -1,0 +1,1 @@
+"""Helpers of `dqlite.ConnectionPool`: its sessions, and the connections that it lends."""

@@ -1,0 +1,1 @@
+"""Runs Django's migrations under a lease, and without the default timeout."""

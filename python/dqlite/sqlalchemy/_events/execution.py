@@ -1,0 +1,111 @@
+"""Prepares connections for statements that need the write lock or drop a table."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from typing import Any
+
+from sqlalchemy.dialects.sqlite.base import SQLiteExecutionContext
+from sqlalchemy.util import memoized_property
+
+from dqlite import _native
+from dqlite._core.consistency import ReadLevel, connection_for
+from dqlite._core.coordination.migration_lease import ON_LEADER
+from dqlite._core.executor import Executor
+from dqlite._core.session.session_state import confirming
+from dqlite._core.transaction_control import TAKE_WRITE_LOCK, check_read_only_mode
+from dqlite.sqlalchemy import _errors, _migrations, _transactions
+from dqlite.sqlalchemy._connection import executor_of, fetch
+from dqlite.sqlalchemy._events import read_committed
+from dqlite.sqlalchemy._migrations import foreign_keys
+from dqlite.sqlalchemy._transactions import connection_options
+
+
+class DqliteExecutionContext(SQLiteExecutionContext):
+    """Prepares the connection for SELECT ... FOR UPDATE and for DROP TABLE."""
+
+    def create_cursor(self) -> Any:
+        """Return the cursor for this statement."""
+        connection_options.restore(self.root_connection)
+        return super().create_cursor()
+
+    def create_default_cursor(self) -> Any:
+        """Return a cursor of the connection that answers this statement."""
+        return self.answering_connection().cursor()
+
+    def answering_connection(self) -> Any:
+        """Return the connection, or the one for its consistency level if the statement reads."""
+        own = self.root_connection.connection
+        level = self._read_level()
+        if level.consistency in {"leader", self._core.options.consistency}:
+            return own
+        if _transactions.begins_at_read(self._driver):
+            return own
+        if getattr(self.compiled, "is_for_update", False):
+            return own
+
+        found = connection_for(self._driver, level, self.unicode_statement or "")
+        return own if found is self._driver else found
+
+    def run(self, execute: Callable[..., object], statement: str, *parameters: Any) -> None:
+        """Call a cursor's `execute`, where SQLAlchemy handles the errors of the driver."""
+        with self.at_level():
+            self._prepare_connection()
+            with _migrations.guarding(self, statement):
+                execute(statement, *parameters)
+
+    def _prepare_connection(self) -> None:
+        read_committed.note_statement(self._driver)
+        if getattr(self.compiled, "is_for_update", False):
+            self._take_write_lock()
+        elif _native.statement_verb(self.statement or "") == "drop":
+            foreign_keys.check_drop(self.root_connection, self.statement or "")
+
+    def at_level(self) -> AbstractContextManager[None]:
+        """Return the block in which the statement runs, with the BEGIN that may precede it."""
+        # In autocommit mode, the driver does not look at its session mode.
+        if self._driver.autocommit is True and self._driver.session_mode == "read_only":
+            check_read_only_mode(self.unicode_statement or "")
+
+        core = self._core
+        core.is_managed = True
+        return confirming(core, self._read_level())
+
+    def handle_dbapi_exception(self, e: BaseException) -> None:
+        """Run after a failed statement, even if a listener has hidden the error from ours."""
+        _errors.note_error(self.root_connection)
+
+    def _read_level(self) -> ReadLevel:
+        if _migrations.has_lease(self.root_connection):
+            return ON_LEADER
+
+        dialect: Any = self.dialect
+        level: ReadLevel = dialect.read_level
+        options: Any = self.execution_options
+        if "dqlite_consistency" in options:
+            level = level._replace(consistency=options["dqlite_consistency"])
+        if "dqlite_max_staleness" in options:
+            level = level._replace(max_staleness=options["dqlite_max_staleness"])
+        return level
+
+    def _take_write_lock(self) -> None:
+        _migrations.commit_delayed(self.root_connection)
+
+        driver = self._driver
+        if not driver.in_transaction:
+            if _transactions.begins_at_write(driver):
+                fetch(driver, "BEGIN IMMEDIATE")
+                self._core.fate.is_implied = True
+        elif driver.session_mode == "concurrent" or driver.isolation_level == "CONCURRENT":
+            fetch(driver, TAKE_WRITE_LOCK)  # also with a learned lock, which can be taken away
+        elif not self._core.holds_write_lock and driver.session_mode != "read_only":
+            fetch(driver, TAKE_WRITE_LOCK)
+
+    @memoized_property
+    def _driver(self) -> Any:
+        return self.root_connection.connection.dbapi_connection
+
+    @memoized_property
+    def _core(self) -> Executor:
+        return executor_of(self._driver)
