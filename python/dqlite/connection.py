@@ -11,7 +11,7 @@ from functools import partial
 from types import EllipsisType, TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
-from dqlite import _compat, _native, exceptions
+from dqlite import _native, exceptions
 from dqlite._blocking.executor import BlockingExecutor, finish
 from dqlite._connect_options import TLS
 from dqlite._core import batch, changes, watch
@@ -782,16 +782,6 @@ class Connection(SharedConnection[BlockingExecutor]):
         if self._core.lock.is_inside():
             return lambda: self._core.read_on(session, stream)
         return partial(self.read_on, session, stream)
-
-    break_transaction = _compat.break_transaction
-    dump_files = _compat.dump_files
-    dump_to = _compat.dump_to
-    enter_block = _compat.enter_block
-    leave_block = _compat.leave_block
-    one_call = _compat.one_call
-    pause = _compat.pause
-    perform_many = _compat.perform_many
-    run_line = _compat.run_line
 
     def _like(self, checked: Options) -> Connection:
         other = Connection(checked, copy(self._control))

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal
 from dqlite import _native, exceptions
 from dqlite._core import platform
 from dqlite._core.finalizer import skipped_at_exit
+from dqlite._core.transaction import Mode, begin
 from dqlite._node import uvicorn_exit
 from dqlite._node.event_thread import EventThread, LogThread, end_all_threads
 from dqlite._node.options import NodeOptions, options_json, own_tls, present
@@ -26,7 +27,6 @@ from dqlite._node_types import Engine as Engine  # noqa: PLC0414 - the type of `
 from dqlite._node_types import Stopped
 from dqlite._sql.parameters import Params, arguments
 from dqlite.connection import Connection, connect
-from dqlite.transaction import Mode, begin
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -45,9 +45,6 @@ PROMOTION_TIMEOUT_S: Final = 3.0
 PROMOTION_PAUSE_S: Final = 0.02
 VOTERS: Final = 3
 """The number of voters with which a cluster survives the loss of a node."""
-
-TOLD_TIMEOUT_S: Final = EVENTS_TIMEOUT_S
-"""The former name of `EVENTS_TIMEOUT_S`."""
 
 _DICTS: Final = _native.Projection("all", "dict")
 _running: Final[weakref.WeakSet[Node]] = weakref.WeakSet()

@@ -15,7 +15,7 @@ from time import monotonic
 from types import EllipsisType, TracebackType
 from typing import Any, TypeVar, cast
 
-from dqlite import _compat, _native, exceptions
+from dqlite import _native, exceptions
 from dqlite._blocking.executor import BlockingExecutor, finish
 from dqlite._connect_options import TLS
 from dqlite._core import enclosing
@@ -146,8 +146,6 @@ class ConnectionPool(SharedPool[Lender]):
             text = "this connection is not one of this pool"
             raise exceptions.InterfaceError(text)
         connection.release()
-
-    take_back = _compat.take_back
 
     def fetch(self, sql: str, *args: Any, timeout: Timeout = ...) -> list[Any]:
         """Call `Connection.fetch` on a connection of the pool."""

@@ -5,12 +5,11 @@ from __future__ import annotations
 from types import TracebackType
 
 from dqlite._blocking.executor import BlockingExecutor, finish
-from dqlite._compat import in_doubt, ran_alone
 from dqlite._core.connection import SharedConnection
 from dqlite._core.options import Timeout
-from dqlite._core.transaction import Block, Mode, begin, quoted, savepoint
+from dqlite._core.transaction import Block, Mode
 
-__all__ = ["Mode", "Transaction", "begin", "in_doubt", "quoted", "ran_alone", "savepoint"]
+__all__ = ["Mode", "Transaction"]
 
 
 class Transaction:

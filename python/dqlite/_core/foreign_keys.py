@@ -8,7 +8,7 @@ So the driver asks the node to switch at once. It must not end the transaction i
 the program has read could change before the program saves it.
 
 The driver sends the plain PRAGMA again after the transaction, so that later sessions inherit it.
-An older node applies ON only then.
+An upstream node applies ON only then.
 
 ``sqlite3`` has a transaction of its own from the first change of rows on. Many rebuilds end with an
 ON that it therefore ignores, and later statements were written for keys that stay off: a DELETE
@@ -39,7 +39,7 @@ def switch(*, on: bool) -> str:
 
 
 def switch_at_once(*, on: bool) -> str:
-    """Return the statement that also does so in a transaction. Older nodes ignore it there."""
+    """Return the statement that also does so in a transaction. Upstream ignores it there."""
     return f"{switch(on=on)} /* at once */"
 
 
@@ -58,7 +58,7 @@ def refusal() -> exceptions.OperationalError:
     """Return the error of an OFF that the node has ignored."""
     text = (
         "cannot switch foreign keys off: the driver has begun a transaction for earlier "
-        "statements, and a leader before version 0.4.0 ignores this PRAGMA in a transaction. The "
-        "keys are still enforced. Commit first, or upgrade the nodes"
+        "statements, and this leader ignores the PRAGMA in a transaction, as Canonical's dqlite "
+        "does. The keys are still enforced. Commit first"
     )
     return exceptions.OperationalError(text, outcome="not_sent", retry="no")

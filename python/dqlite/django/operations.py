@@ -118,8 +118,7 @@ class DatabaseOperations(sqlite.DatabaseOperations):
         driver = self.connection.connection
         exists = "SELECT 1 FROM sqlite_master WHERE name = ?"
         with self.connection.wrap_database_errors:
-            # The deletion of a schedule leaves a tombstone, so these come last.
-            for table in "_dqlite_jobs", "_dqlite_schedules", "_dqlite_schedule_tombstones":
+            for table in "_dqlite_jobs", "_dqlite_schedules":
                 if driver.execute(exists, [table]).fetchall():
                     driver.execute(f"DELETE FROM {table} WHERE queue GLOB 'django:*'")
 

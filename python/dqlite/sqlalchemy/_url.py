@@ -215,16 +215,7 @@ def _texts(value: str | Sequence[str]) -> list[str]:
 
 
 def _seconds(text: str) -> float | None:
-    if text.lower() == "none":
-        return None
-
-    # Released versions took each of Python's numbers here, as in `1_000 ms` and `infs`.
-    try:
-        if text.endswith("ms"):
-            return float(text[:-2]) / 1000
-        return float(text.removesuffix("s"))
-    except ValueError:
-        return _native.parse_duration(text)
+    return None if text.lower() == "none" else _native.parse_duration(text)
 
 
 def _boolean(text: str) -> bool:

@@ -17,7 +17,7 @@ from time import monotonic
 from types import EllipsisType, TracebackType
 from typing import Any, Final, TypeVar, cast
 
-from dqlite import _compat, _native, exceptions
+from dqlite import _native, exceptions
 from dqlite._blocking.executor import BlockingExecutor
 from dqlite._connect_options import TLS
 from dqlite._core import enclosing
@@ -215,9 +215,6 @@ class Pool(SharedPool[ExecutorPool if ASYNC else Lender]):
             text = "this connection is not one of this pool"
             raise exceptions.InterfaceError(text)
         connection.release()
-
-    if not ASYNC:
-        take_back = _compat.take_back
 
     async def fetch(self, sql: str, *args: Any, timeout: Timeout = ...) -> list[Any]:
         """Call `Connection.fetch` on a connection of the pool."""

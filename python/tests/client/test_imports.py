@@ -42,7 +42,7 @@ LAYERS = {
         _statement_batch
         _sql
         _core
-        _blocking _compat
+        _blocking
         wire rows arrow transfer transaction changes watch cursor statement bulk leases queues
         worker connection client codes
         _pool pool
@@ -119,7 +119,7 @@ def test_no_import_points_to_a_higher_layer(package):
 
 def test_private_modules_at_the_top_are_those_that_pickles_name():
     private = {path.stem for path in PYTHON.glob("dqlite/_[a-z]*.py")}
-    assert private == {module for module in PICKLED if "." not in module} | {"_compat"}
+    assert private == {module for module in PICKLED if "." not in module}
 
 
 @pytest.mark.parametrize("module", PICKLED)
@@ -127,8 +127,3 @@ def test_names_in_stored_pickles_can_be_loaded(module):
     for name in PICKLED[module].split():
         loaded = pickle.loads(f"cdqlite.{module}\n{name}\n.".encode())
         assert (loaded.__module__, loaded.__name__) == (f"dqlite.{module}", name)
-
-
-def test_deprecated_names_are_imported_only_where_programs_expect_them():
-    users = {module for module in MODULES if "dqlite._compat" in imports(module)}
-    assert users == {"dqlite.connection", "dqlite.pool", "dqlite.transaction"}

@@ -346,7 +346,7 @@ def test_pragma_applies_after_a_block_of_the_driver(engines):
 
 @pytest.mark.usefixtures("engine")
 def test_switch_that_the_node_ignores_is_refused_or_waits(engines, monkeypatch):
-    # For an older node, the request is the plain PRAGMA.
+    # For an upstream node, the request is the plain PRAGMA.
     monkeypatch.setattr(foreign_keys, "switch_at_once", foreign_keys.switch)
 
     with engines("session_mode=concurrent&foreign_keys=1").connect() as c:

@@ -114,46 +114,6 @@ class Deployments(unittest.TestCase):
             # That worker may still run, and would not store its own schedule again.
             self.wait_for({**OLD_RELEASE, **NEW_RELEASE})
 
-    def test_restored_schedule_keeps_its_cancelled_and_its_overdue_run(self):
-        def next_job():
-            self.assertIsNone(self.queue.get(timeout=0))
-            query = "SELECT id FROM _dqlite_jobs WHERE queue = ? AND schedule = 'purge'"
-            return self.queue.find(self.driver.fetchval(query, [self.queue.name]))
-
-        def remove_and_renew(wanted):
-            self.queue.unschedule("purge")
-            _schedules.renew(self.driver, self.queue, wanted)
-
-        for times in {"cron": "0 4 1 1 *"}, {"every": 365 * 86400}:
-            with self.subTest(times):
-                self.setUp()
-                unset = {"every": None, "offset": 0.0, "cron": None, "zone": None}
-                wanted = {"purge": {"payload": "all", **unset, **times}}
-                _schedules.store(self.driver, self.queue, wanted)
-
-                first = next_job()
-                remove_and_renew(wanted)
-                self.assertEqual(next_job().due_at, first.due_at)
-
-                overdue = "UPDATE _dqlite_jobs SET due_at = 0 WHERE id = ?"
-                self.driver.execute(overdue, [next_job().id])
-                remove_and_renew(wanted)
-                with self.queue.get(timeout=0) as job:
-                    self.assertEqual((job.payload, job.due_at.year), ("all", 1970))
-
-                # The job after a cancelled run is put at the time of that run.
-                self.queue.cancel(next_job().id)
-                remove_and_renew(wanted)
-                self.assertIsNone(next_job())
-                self.assertEqual(self.stored("plan_at"), {"purge": first.due_at.timestamp() * 1000})
-
-                # A schedule that was removed from the settings starts anew.
-                _schedules.mark_stopped(self.driver, self.queue)
-                _schedules.store(self.driver, self.queue, {})
-                _schedules.store(self.driver, self.queue, wanted)
-                self.assertEqual(next_job().due_at, first.due_at)
-                _schedules.mark_stopped(self.driver, self.queue)
-
     def test_schedule_of_a_killed_worker_is_removed_in_two_steps_and_logged(self):
         with worker_of(OLD_RELEASE) as worker:
             self.wait_for(OLD_RELEASE)

@@ -95,11 +95,6 @@ def truncate(lookup: str, sql: str) -> str:
     return f"(date({sql}) || ' ' || {truncate_time(lookup, sql)})"
 
 
-def time_of(sql: str, zone: str | None, stored: str) -> str:
-    """Return the time of a stored date and time, with its fraction. Kept for its users."""
-    return local_time(shifted(sql, zone, stored), sql)
-
-
 def local_time(local: str, stored: str) -> str:
     """Return the time of a local date and time, with the fraction of the stored one."""
     return f"(strftime('%%H:%%M:%%S', {local}) || substr({stored}, 20))"

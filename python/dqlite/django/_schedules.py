@@ -4,9 +4,7 @@ During a deployment, workers with different settings share a queue, and any of t
 So each worker lists the names of its schedules in a table, and renews that listing regularly. A
 schedule stays while a worker lists it, and the worker that started last decides its definition.
 
-Workers of version 0.1 list nothing, and store their schedules only at their start. So only a
-starting worker removes a schedule that no listing has had. They also remove all schedules that they
-lack; `compat` keeps the runs of these.
+A stored schedule may be in no listing. Only a starting worker removes such a schedule.
 """
 
 from __future__ import annotations
@@ -21,7 +19,6 @@ from uuid import uuid4
 from dqlite._core.coordination.queue import schedule_times
 from dqlite._job_record import encoded
 from dqlite.connection import Connection
-from dqlite.django._schedules import compat as tombstones
 from dqlite.queues import Queue
 
 RENEWAL_INTERVAL_S: Final = 5.0
@@ -39,6 +36,12 @@ _CREATE: Final = (
     " missed INTEGER NOT NULL DEFAULT 0, is_stopped INTEGER NOT NULL DEFAULT 0,"
     " PRIMARY KEY (queue, worker)) WITHOUT ROWID"
 )
+_DROP_TOMBSTONES: Final = (
+    "DROP TRIGGER IF EXISTS _dqlite_schedules_bury",
+    "DROP TABLE IF EXISTS _dqlite_schedule_tombstones",
+)
+"""A migration: version 0.4.0 has stored these. Its workers create them again while they run, so
+only a starting worker drops them. The schema would otherwise change at each renewal."""
 _NEXT_START: Final = f"SELECT max({_NOW}, coalesce(max(start), 0) + 1) FROM {_TABLE}"
 _RENEW: Final = (
     f"REPLACE INTO {_TABLE} (queue, worker, start, names, due_at)"
@@ -102,6 +105,9 @@ def store(conn: Connection, queue: Queue, wanted: Wanted, *, removes_unlisted: b
     for reads_left in reversed(range(_MAX_READS)):
         with conn.transaction():
             conn.execute(_CREATE)
+            for statement in _DROP_TOMBSTONES:
+                conn.execute(statement)
+
             overdue = _overdue_workers(conn, queue, wanted)
             silent = overdue if silent is None else silent & overdue
 
@@ -126,10 +132,9 @@ def renew(conn: Connection, queue: Queue, wanted: Wanted) -> None:
         return
 
     _renew_listing(conn, queue, wanted)
-    tombstones.install(conn)
 
     changes = _changes(conn, queue, wanted, removes_unlisted=False)
-    if not any(changes) and not tombstones.are_due(conn, queue.name, wanted):
+    if not any(changes):
         return
 
     with conn.transaction():
@@ -188,16 +193,11 @@ def _apply_changes(
     conn: Connection, queue: Queue, wanted: Wanted, *, removes_unlisted: bool
 ) -> list[str]:
     """Change the schedules inside a transaction, and return the names of the removed ones."""
-    # This comes first, so that other times in the settings find the former run, as in any change.
-    tombstones.restore(conn, queue.name, wanted)
-
     changes = _changes(conn, queue, wanted, removes_unlisted=removes_unlisted)
     for name in changes.to_store:
         queue.schedule(name, **wanted[name])
     for name in changes.to_remove:
         queue.unschedule(name)
-        tombstones.forget(conn, queue.name, name)
-    tombstones.install(conn)
 
     # A listing goes only together with its schedules, or nobody would remove them.
     conn.execute(_FORGET_EXPIRED, [queue.name])
@@ -218,7 +218,7 @@ def _stored_definitions(conn: Connection, queue: Queue) -> dict[str, tuple[Any, 
     if not table:
         return {}
 
-    # A worker of version 0.1 stores no priority, and its table has no such column.
+    # A table that version 0.1 has stored lacks the priority until its migration.
     query = _DEFINITIONS.format(priority="coalesce(priority, 0)" if "priority" in table else "0")
     return {name: tuple(columns) for name, *columns in conn.fetch(query, [queue.name])}
 
