@@ -43,6 +43,8 @@ from dqlite._core.cursor import whole as whole  # noqa: PLC0414 - a public name
 from dqlite._core.finalizer import skipped_at_exit
 from dqlite._core.unread_rows import UnreadRows
 
+__all__ = ["ArrowSchema", "ArrowStream", "ArrowTable", "ColumnType", "ColumnTypes"]
+
 ArrowTable = _native.ArrowTable
 ArrowSchema = _native.ArrowSchema
 

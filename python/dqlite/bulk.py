@@ -1,3 +1,5 @@
+# ruff: noqa: SLF001
+# pyright: reportPrivateUsage=false
 """Bulk loads from an iterable or from Arrow data.
 
 ::
@@ -27,6 +29,8 @@ from dqlite._core.options import Timeout
 from dqlite._core.session.waiting import Allowed
 from dqlite._sql.parameters import Params
 from dqlite.cursor import Cursor
+
+__all__ = ["AsyncSource", "Progress", "Source"]
 
 TRANSACTION_BYTES: Final = 4 << 20
 """Bytes of values per transaction of a load that is not atomic."""
@@ -62,9 +66,11 @@ Progress: TypeAlias = Callable[[int], object]
 class _Connection(Protocol):
     @property
     def in_transaction(self) -> bool: ...
-    def allowing(self, allowed: Allowed) -> AbstractContextManager[Allowed]: ...
-    def transaction_of_call(self, timeout: Timeout) -> AbstractContextManager[object]: ...
-    def run_each(self, sql: str, sets: Iterable[Any], shape: Shape, timeout: Timeout) -> object: ...
+    def _allowing(self, allowed: Allowed) -> AbstractContextManager[Allowed]: ...
+    def _transaction_of_call(self, timeout: Timeout) -> AbstractContextManager[object]: ...
+    def _run_each(
+        self, sql: str, sets: Iterable[Any], shape: Shape, timeout: Timeout
+    ) -> object: ...
 
 
 class _AsyncConnection(Protocol):
@@ -91,7 +97,7 @@ class Plan:
         `before` is the number of rows that were loaded before `source`.
         """
         # A large result of a pool has its rows, but cannot give them as Arrow data.
-        if isinstance(source, Cursor) and (taken := source.rows_for_load()) is not None:
+        if isinstance(source, Cursor) and (taken := source._rows_for_load()) is not None:
             source, columns = taken[0], taken[1] if columns is None else columns
 
         self.loader = _native.Loader(source, strict)
@@ -168,16 +174,16 @@ def bulk_load(
 ) -> int:
     """Implement `Connection.bulk_load`; without `has_blocks`, the statements run as they are."""
     try:
-        with connection.allowing("nothing") as outer:
+        with connection._allowing("nothing") as outer:
             # The caller's code may use the connection. A signal handler can run inside that code,
             # so only the callback of a load that is not atomic may end the transaction.
-            plan.around_source = partial(connection.allowing, "statements")
-            plan.around_progress = partial(connection.allowing, "statements" if atomic else outer)
+            plan.around_source = partial(connection._allowing, "statements")
+            plan.around_progress = partial(connection._allowing, "statements" if atomic else outer)
 
             while plan.more():
-                with connection.transaction_of_call(timeout) if has_blocks else nullcontext():
+                with connection._transaction_of_call(timeout) if has_blocks else nullcontext():
                     for sql, sets in plan.statements(atomic=atomic or not has_blocks):
-                        connection.run_each(sql, sets, "tuple", timeout)
+                        connection._run_each(sql, sets, "tuple", timeout)
                 if not connection.in_transaction:
                     plan.committed = plan.done
     except exceptions.Error as error:

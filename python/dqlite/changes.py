@@ -8,6 +8,8 @@ from dqlite._blocking.executor import finish
 from dqlite._change_set import ChangeSet
 from dqlite._core.changes import FeedReader
 
+__all__ = ["ChangeFeed"]
+
 
 class ChangeFeed(FeedReader):
     """The transactions that have changed tracked tables, whole and in order.

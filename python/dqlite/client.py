@@ -17,6 +17,16 @@ from dqlite._core.options import hosts as hosts_of
 from dqlite._core.transaction_retry import token_finding
 from dqlite.connection import Connection, connect
 
+__all__ = [
+    "Client",
+    "DatabaseInfo",
+    "LeaderAddress",
+    "NodeInfo",
+    "NodeMetadata",
+    "Role",
+    "SessionInfo",
+]
+
 
 class Role(enum.IntEnum):
     """The role of a node in its cluster.
@@ -287,8 +297,8 @@ class Client:
                     raise
                 return 0
 
-    def cancellable(self, given_up: Callable[[], bool]) -> Client:
-        """Return a copy whose calls end when `given_up` returns True. For `dqlite.aio.Client`."""
+    def _cancellable(self, given_up: Callable[[], bool]) -> Client:
+        """Return a copy whose calls end when `given_up` returns True."""
         client = copy.copy(self)
         admin = _native.Admin(self._config, self._timeout, given_up)
         client._admin = admin  # noqa: SLF001 - its own class

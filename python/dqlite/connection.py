@@ -1,4 +1,6 @@
 # Generated from python/templates/dqlite/connection.py by tools/generate-python. Do not edit.
+# ruff: noqa: SLF001
+# pyright: reportPrivateUsage=false
 """`Connection` and `connect`."""
 
 from __future__ import annotations
@@ -55,6 +57,8 @@ from dqlite.watch import Watch
 if TYPE_CHECKING:
     from dqlite import bulk
     from dqlite._core.backup.copies import BackupTarget
+
+__all__ = ["Connection", "connect"]
 
 T = TypeVar("T")
 
@@ -131,14 +135,9 @@ class Connection(SharedConnection[BlockingExecutor]):
         self._core.on_connect = None if callback is None else partial(self._greet, callback)
 
     @property
-    def statements(self) -> int:
-        """The number of statements so far. For cursors."""
+    def _statement_count(self) -> int:
+        """The number of statements so far."""
         return self._core.statements
-
-    @property
-    def readonly(self) -> int:
-        """The number of read-only blocks around the running code. Private."""
-        return self._core.readonly
 
     @property
     def transaction_broken(self) -> bool:
@@ -234,17 +233,17 @@ class Connection(SharedConnection[BlockingExecutor]):
 
         rows = conn.fetch("SELECT id, name FROM users WHERE age > ?", 30)
         """
-        rows: list[_native.Record] = self.perform(self._core.projections.all, sql, args, timeout)
+        rows: list[_native.Record] = self._perform(self._core.projections.all, sql, args, timeout)
         return rows
 
     def fetchrow(self, sql: str, *args: Any, timeout: Timeout = ...) -> _native.Record | None:
         """Return the first row, or None if there is none."""
-        row: _native.Record | None = self.perform(self._core.projections.first, sql, args, timeout)
+        row: _native.Record | None = self._perform(self._core.projections.first, sql, args, timeout)
         return row
 
     def fetchval(self, sql: str, *args: Any, column: int = 0, timeout: Timeout = ...) -> Any:
         """Return one cell of the first row, or None if there is no row."""
-        return self.perform(self._core.projections.cell(column), sql, args, timeout)
+        return self._perform(self._core.projections.cell(column), sql, args, timeout)
 
     def fetchmany(
         self, sql: str, sets: Iterable[Params], *, timeout: Timeout = ...
@@ -283,7 +282,7 @@ class Connection(SharedConnection[BlockingExecutor]):
         committed first. `timeout` limits each statement. Other users of a shared connection can run
         their statements in between.
         """
-        finish(run_script(self._core, script, timeout, self._implicit(), self.count_changes))
+        finish(run_script(self._core, script, timeout, self._implicit(), self._count_changes))
         return self.cursor()
 
     def execute_batch(
@@ -481,7 +480,7 @@ class Connection(SharedConnection[BlockingExecutor]):
         level = ReadLevel(consistency, max_staleness, leader_fallback)
         if level not in self._others:
             other = self._others[level] = self._like(self._core.options.at_level(level))
-            other._core.callee.table = self._core.callee.table  # noqa: SLF001 - of this class
+            other._core.callee.table = self._core.callee.table
         return self._others[level]
 
     def staleness(self, timeout: Timeout = ...) -> float | None:
@@ -660,9 +659,9 @@ class Connection(SharedConnection[BlockingExecutor]):
     def close(self) -> None:
         """Close the session, which rolls back an open transaction. Idempotent."""
         self._core.close()
-        self.close_others()
+        self._close_others()
 
-    def close_others(self) -> None:
+    def _close_others(self) -> None:
         """Close the connections of `with_consistency`, of leases and of queues."""
         self._close_companions()
         while self._others:
@@ -705,12 +704,12 @@ class Connection(SharedConnection[BlockingExecutor]):
                 stacklevel=1,
             )
 
-    def open(self) -> None:
-        """Find the leader and open the database, unless there is a session. Private."""
+    def _open_session(self) -> None:
+        """Find the leader and open the database, unless there is a session."""
         with self._core.connected(None, None):
             pass
 
-    def perform(
+    def _perform(
         self,
         projection: _native.Projection,
         sql: str,
@@ -719,23 +718,23 @@ class Connection(SharedConnection[BlockingExecutor]):
         *,
         begins: bool = True,
     ) -> Any:
-        """Run one statement and return its result in the shape of `projection`. Private."""
+        """Run one statement and return its result in the shape of `projection`."""
         return self._core.run(projection, sql, args, timeout, self._control if begins else None)
 
-    def run(
+    def _run_streamed(
         self, sql: str, params: tuple[Any, ...], shape: Shape, timeout: Timeout
     ) -> tuple[_native.Result | _native.Stream | None, _native.Connection | None]:
-        """Run one statement; return the result and its session. For cursors."""
+        """Run one statement; return the result and its session."""
         core = self._core
         projection = core.projections.streamed(shape)
         answer = core.run(projection, sql, params, timeout, self._control)
-        self.count_changes(answer)
+        self._count_changes(answer)
         return answer, core.session
 
-    def run_each(
+    def _run_each(
         self, sql: str, sets: Iterable[Params], shape: Shape, timeout: Timeout
     ) -> BatchResult:
-        """Run one statement with each set of parameters; all take effect or none. For cursors."""
+        """Run one statement with each set of parameters; all take effect or none."""
         if _native.statement_verb(sql) not in CHANGING:
             text = "executemany() takes INSERT, REPLACE, UPDATE and DELETE"
             raise exceptions.ProgrammingError(text, outcome="not_sent")
@@ -744,44 +743,46 @@ class Connection(SharedConnection[BlockingExecutor]):
         self._total_changes += result.rowcount
         return result
 
-    def allowing(self, allowed: Allowed) -> AbstractContextManager[Allowed]:
-        """Return a part of a call that limits signal handlers and callbacks. Private."""
+    def _allowing(self, allowed: Allowed) -> AbstractContextManager[Allowed]:
+        """Return a part of a call that limits signal handlers and callbacks."""
         return self._core.allowing(allowed)
 
-    def transaction_of_call(self, timeout: Timeout) -> Transaction:
-        """Return a transaction block that is a step of a call. Private."""
+    def _transaction_of_call(self, timeout: Timeout) -> Transaction:
+        """Return a transaction block that is a step of a call."""
         return Transaction(
             self, "immediate", force_rollback=False, timeout=timeout, is_part_of_call=True
         )
 
-    def check_outside_call(self) -> None:
-        """Raise InterfaceError in the middle of a call of this thread. For cursors."""
+    def _check_outside_call(self) -> None:
+        """Raise InterfaceError in the middle of a call of this thread."""
         self._core.check_outside_call()
 
-    def check_outside_read(self, stream: _native.Stream) -> None:
-        """Raise InterfaceError while this thread waits for rows of a stream. For cursors."""
+    def _check_outside_read(self, stream: _native.Stream) -> None:
+        """Raise InterfaceError while this thread waits for rows of a stream."""
         if self._core.awaited is stream:
             self._core.check_outside_call()
 
-    def last_insert_rowid(self, statement: int) -> int | None:
-        """Return the last row id, if statement number `statement` was the last. For cursors."""
-        if self.closed or statement != self.statements:
+    def _last_insert_rowid(self, statement: int) -> int | None:
+        """Return the last row id, if statement number `statement` was the last."""
+        if self.closed or statement != self._statement_count:
             return None
         cell = self._core.projections.cell(0)
-        rowid: int | None = self.perform(cell, LAST_ROWID, (), begins=False)
+        rowid: int | None = self._perform(cell, LAST_ROWID, (), begins=False)
         return rowid
 
-    def read_on(self, session: _native.Connection, stream: _native.Stream) -> None:
-        """Wait until a stream has more rows or ends. For cursors."""
+    def _read_on(self, session: _native.Connection, stream: _native.Stream) -> None:
+        """Wait until a stream has more rows or ends."""
         core = self._core
         with core.guard(), core.lock.turn(core.seconds(...)):
             core.read_on(session, stream)
 
-    def reader(self, session: _native.Connection, stream: _native.Stream) -> Callable[[], None]:
-        """Return `read_on` for other threads, even if this thread is in a block. For cursors."""
+    def _stream_reader(
+        self, session: _native.Connection, stream: _native.Stream
+    ) -> Callable[[], None]:
+        """Return `_read_on` for other threads, even if this thread is in a block."""
         if self._core.lock.is_inside():
             return lambda: self._core.read_on(session, stream)
-        return partial(self.read_on, session, stream)
+        return partial(self._read_on, session, stream)
 
     def _like(self, checked: Options) -> Connection:
         other = Connection(checked, copy(self._control))
@@ -877,5 +878,5 @@ def connect(
 
     connection = Connection(checked, TransactionControl(autocommit, isolation_level))
     connection.row_factory, connection.on_connect = row_factory, on_connect
-    connection.open()
+    connection._open_session()
     return connection

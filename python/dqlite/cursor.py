@@ -1,3 +1,5 @@
+# ruff: noqa: SLF001
+# pyright: reportPrivateUsage=false
 """`Cursor`: the rows of an executed statement."""
 
 from __future__ import annotations
@@ -17,6 +19,8 @@ from dqlite.rows import RowFactory, Shape, shape_of, tuple_row, usable
 
 if TYPE_CHECKING:
     from dqlite.connection import Connection
+
+__all__ = ["Cursor"]
 
 _END: Final = object()
 
@@ -70,7 +74,7 @@ class Cursor(StreamedCursor):
         """
         returning, self._returning = self._returning, None
         if returning is not None and classify(returning[0])[0] in {"insert", "replace"}:
-            rowid = self._connection.last_insert_rowid(returning[1])
+            rowid = self._connection._last_insert_rowid(returning[1])
             self._lastrowid = self._lastrowid if rowid is None else rowid
         return self._lastrowid
 
@@ -85,7 +89,7 @@ class Cursor(StreamedCursor):
         """Run one statement, drop the previous result, and return this cursor."""
         self._reset()
         shape = self._shape()
-        answer, session = self._connection.run(
+        answer, session = self._connection._run_streamed(
             sql, arguments(params, more), shape or "tuple", timeout
         )
 
@@ -98,14 +102,14 @@ class Cursor(StreamedCursor):
 
         result = self._result
         has_rows = result is not None and result.columns is not None and result.lastrowid is None
-        self._returning = (sql, self._connection.statements) if has_rows else None
+        self._returning = (sql, self._connection._statement_count) if has_rows else None
         return self
 
     def executemany(self, sql: str, sets: Iterable[Params], /, *, timeout: Timeout = ...) -> Cursor:
         """Call `Connection.executemany`; `rowcount` is the sum."""
         self._reset()
         shape = self._shape()
-        self._take(self._connection.run_each(sql, sets, shape or "tuple", timeout))
+        self._take(self._connection._run_each(sql, sets, shape or "tuple", timeout))
         if shape is None:
             self._unread.make = self._maker()
         return self
@@ -146,7 +150,7 @@ class Cursor(StreamedCursor):
             return made
         stream, session = made
         while (table := stream.take_arrow()) is None:
-            self._connection.read_on(session, stream)
+            self._connection._read_on(session, stream)
         unread.error = None
         return table
 
@@ -166,22 +170,22 @@ class Cursor(StreamedCursor):
             return arrow.ArrowStream.of(made)
         stream, session = made
         self._source = self._unread.error = None
-        read_on = self._connection.reader(session, stream)
+        read_on = self._connection._stream_reader(session, stream)
         return arrow.ArrowStream.reading(stream, session, read_on)
 
     def __arrow_c_stream__(self, requested_schema: Any = None) -> Any:
         """Return `fetch_arrow_stream` as a PyCapsule: ``polars.DataFrame(cursor)``."""
         return self.fetch_arrow_stream().__arrow_c_stream__(requested_schema)
 
-    def rows_for_load(self) -> tuple[list[Any], list[str]] | None:
-        """Return None, so that `bulk_load` reads this cursor as Arrow data. Private."""
+    def _rows_for_load(self) -> tuple[list[Any], list[str]] | None:
+        """Return None, so that `bulk_load` reads this cursor as Arrow data."""
         return None
 
     def close(self) -> None:
         """Drop the result, including rows that have not arrived yet. Idempotent."""
         # Only a read of this cursor is in the way: finalizers close cursors during any other call.
         if self._source is not None:
-            self._connection.check_outside_read(self._source[0])
+            self._connection._check_outside_read(self._source[0])
 
         self._close()
         if self._source is not None:
@@ -235,7 +239,7 @@ class Cursor(StreamedCursor):
         try:
             unread.is_awaited = True
             while (source := unread.lacking(wanted)) is not None:
-                self._connection.read_on(source[1], source[0])
+                self._connection._read_on(source[1], source[0])
         finally:
             unread.is_awaited = False
 
@@ -249,7 +253,7 @@ class Cursor(StreamedCursor):
     def _reset(self) -> None:
         """Drop the previous result; ClosedError after `close`."""
         self._check()
-        self._connection.check_outside_call()  # the interrupted call may be reading that result
+        self._connection._check_outside_call()  # the interrupted call may be reading that result
         if self._result is not None:
             self._take(None)
         if self._source is not None:

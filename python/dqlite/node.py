@@ -1,3 +1,5 @@
+# ruff: noqa: SLF001
+# pyright: reportPrivateUsage=false
 """`Node`: a dqlite node that runs as a supervised child process."""
 
 from __future__ import annotations
@@ -23,13 +25,14 @@ from dqlite._node import uvicorn_exit
 from dqlite._node.event_thread import EventThread, LogThread, end_all_threads
 from dqlite._node.options import NodeOptions, options_json, own_tls, present
 from dqlite._node.properties import NodeProperties
-from dqlite._node_types import Engine as Engine  # noqa: PLC0414 - the type of `Node.engine`
-from dqlite._node_types import Stopped
+from dqlite._node_types import Engine, Stopped
 from dqlite._sql.parameters import Params, arguments
 from dqlite.connection import Connection, connect
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
+
+__all__ = ["Engine", "Node", "Stopped"]
 
 EXECUTABLE: Final = platform.EXECUTABLE
 """The executable in this package."""
@@ -303,7 +306,7 @@ class Node(NodeProperties):
     def query(self, sql: str, params: Params | Any = ()) -> list[dict[str, Any]]:
         """Run a statement in the current database; return its rows as dicts."""
         with self._lock, self._unless_stopped():
-            rows: list[dict[str, Any]] = self._database().perform(
+            rows: list[dict[str, Any]] = self._database()._perform(
                 _DICTS, sql, arguments(params, ())
             )
             return rows
@@ -466,7 +469,7 @@ def _stop_all() -> None:
     """Stop all running nodes in parallel when the interpreter exits."""
     running = list(_running)
     for node in running:
-        node._close_databases()  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+        node._close_databases()
     _native.stop_nodes([node.native for node in running], EXIT_TIMEOUT_S)
 
     # The interpreter would end these daemon threads before their last lines and events.

@@ -1,4 +1,6 @@
 # Generated from python/templates/dqlite/pool.py by tools/generate-python. Do not edit.
+# ruff: noqa: SLF001
+# pyright: reportPrivateUsage=false
 """`ConnectionPool`: connections that stay open and are shared."""
 
 from __future__ import annotations
@@ -40,6 +42,8 @@ from dqlite.leases import Lease
 from dqlite.queues import Queue
 from dqlite.rows import RowFactory, record_row
 from dqlite.watch import Watch
+
+__all__ = ["ConnectionPool"]
 
 T = TypeVar("T")
 
@@ -142,7 +146,7 @@ class ConnectionPool(SharedPool[Lender]):
 
     def release(self, connection: Connection) -> None:
         """Return a borrowed connection; an open transaction in it is rolled back."""
-        if not isinstance(connection, PooledConnection) or not connection.belongs_to(self._lender):
+        if not isinstance(connection, PooledConnection) or not connection._belongs_to(self._lender):
             text = "this connection is not one of this pool"
             raise exceptions.InterfaceError(text)
         connection.release()
@@ -177,7 +181,7 @@ class ConnectionPool(SharedPool[Lender]):
         """
         connection = self._lender.lend(self, self._acquire_timeout)
         with connection:
-            return connection.execute_whole(sql, (params, *more), timeout)
+            return connection._execute_whole(sql, (params, *more), timeout)
 
     def executemany(self, sql: str, sets: Iterable[Params], /, *, timeout: Timeout = ...) -> Cursor:
         """Call `Connection.executemany` on a connection of the pool."""

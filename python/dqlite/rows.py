@@ -21,6 +21,19 @@ from dqlite._core.cursor import Shape as Shape  # noqa: PLC0414 - a public name
 from dqlite._native import Record
 from dqlite.exceptions import ProgrammingError
 
+__all__ = [
+    "RowFactory",
+    "args_row",
+    "class_row",
+    "dict_row",
+    "kwargs_row",
+    "list_row",
+    "namedtuple_row",
+    "record_row",
+    "scalar_row",
+    "tuple_row",
+]
+
 T = TypeVar("T")
 
 

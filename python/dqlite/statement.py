@@ -13,6 +13,8 @@ if TYPE_CHECKING:
     from dqlite.connection import Connection
     from dqlite.cursor import Cursor
 
+__all__ = ["PreparedStatement"]
+
 
 class PreparedStatement(StatementBase):
     """A statement of a connection::

@@ -21,6 +21,21 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from dqlite import _native, exceptions
 from dqlite._core.platform import executable
 
+__all__ = [
+    "BackedUp",
+    "CreatedNode",
+    "ExistingDataError",
+    "Exported",
+    "Imported",
+    "OnProgress",
+    "Progress",
+    "backup",
+    "create_node",
+    "export",
+    "import_file",
+    "restore",
+]
+
 Path: TypeAlias = str | os.PathLike[str]
 
 

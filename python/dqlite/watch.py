@@ -9,6 +9,8 @@ from dqlite import exceptions
 from dqlite._blocking.executor import finish
 from dqlite._core.watch import LiveQuery
 
+__all__ = ["Watch"]
+
 
 class Watch(LiveQuery):
     """The results of a query: the present one, and then each that differs from the last.

@@ -1,3 +1,5 @@
+# ruff: noqa: SLF001
+# pyright: reportPrivateUsage=false
 """The synchronous connection."""
 
 from __future__ import annotations
@@ -137,7 +139,7 @@ class Connection(UnsupportedMethods, ConnectionCalls):
 
     def run(self, verb: str, sql: str, values: tuple[Any, ...]) -> StatementResult:
         """Run one statement; wait up to `busy_timeout` for the write lock."""
-        core = self._session()._core  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+        core = self._session()._core
         core.check_outside_call()
         return finish(self._run(core, verb, sql, values))
 
@@ -153,7 +155,7 @@ class Connection(UnsupportedMethods, ConnectionCalls):
     @contextlib.contextmanager
     def alone(self) -> Generator[None, None, None]:
         """Make other threads wait until the end of the block."""
-        core = self._session()._core  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+        core = self._session()._core
         block = finish(core.enter_block(self._timeout))
         try:
             yield
@@ -192,9 +194,9 @@ class Connection(UnsupportedMethods, ConnectionCalls):
                 native = Native(self._options(self._open_bridge() or self._address))
                 native.set_trace_callback(self._trace)
                 with connect_errors():
-                    native.open()
+                    native._open_session()
                     if self._session_mode == "read_only":
-                        native.perform(TYPED, "PRAGMA query_only = 1", ())
-                self._core = native._core  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+                        native._perform(TYPED, "PRAGMA query_only = 1", ())
+                self._core = native._core
                 self._native = native
         return self._native

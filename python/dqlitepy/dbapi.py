@@ -82,7 +82,7 @@ class Connection(dbapi.Connection):
         self.node = node
         """The node of this connection."""
         with advice_for_open(node):
-            self.open()
+            self._open_session()
 
     def cursor(self, factory: Callable[[dbapi.Connection], Any] = Cursor, /) -> Cursor:
         """Return a new cursor of the class `factory`."""

@@ -169,7 +169,7 @@ class SharedConnection(Generic[E]):
             self._core.loggers.remove(callback)
             self._core.settings_changed()
 
-    def count_changes(self, answer: object) -> None:
+    def _count_changes(self, answer: object) -> None:
         """Add the rows that a statement changed to `total_changes`."""
         if isinstance(answer, _native.Result) and answer.rowcount > 0:
             self._total_changes += answer.rowcount

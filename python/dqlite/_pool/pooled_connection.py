@@ -1,3 +1,5 @@
+# ruff: noqa: SLF001
+# pyright: reportPrivateUsage=false
 """The connections that a `ConnectionPool` lends: opening, callbacks and return."""
 
 from __future__ import annotations
@@ -87,7 +89,7 @@ class Lender(SessionPool):
         try:
             self._prepare(connection, member, deadline)
         except BaseException:
-            connection.detach()
+            connection._detach()
             self.forget(member)
             raise
 
@@ -104,14 +106,14 @@ class Lender(SessionPool):
 
         reset = self.settings.reset
         try:
-            lent.clean()
+            lent._clean()
             if reset is not None and not member.connection.closed:
                 reset(lent)
         except BaseException:
-            lent.detach()
+            lent._detach()
             self.forget(member)
             raise
-        lent.detach()
+        lent._detach()
         self.take_back(member)
 
     def _prepare(
@@ -146,10 +148,10 @@ class _Callbacks(NamedTuple):
 
         connection = PooledConnection(self.lender, self.member, None)
         try:
-            with core.running_init(connection.as_hook(init)):
+            with core.running_init(connection._as_hook(init)):
                 init(connection)
         finally:
-            connection.detach()
+            connection._detach()
 
     async def call_check(self, _core: BlockingExecutor, /) -> None:
         self._call(self.lender.settings.check)
@@ -186,7 +188,7 @@ class PooledConnection(Connection):
             self._lent = _ReleasedExecutor(self._member.connection.options)
         return self._lent
 
-    def as_hook(self, init: Hook) -> Callable[[BlockingExecutor], Awaitable[None]]:
+    def _as_hook(self, init: Hook) -> Callable[[BlockingExecutor], Awaitable[None]]:
         """Return a function that calls `init` with a temporary connection on a new session."""
         row_factory = self._row_factory
 
@@ -194,9 +196,9 @@ class PooledConnection(Connection):
             guest.row_factory = row_factory
             init(guest)
 
-        return partial(Connection._greet, call)  # noqa: SLF001 - this class derives from it
+        return partial(Connection._greet, call)
 
-    def belongs_to(self, lender: Lender) -> bool:
+    def _belongs_to(self, lender: Lender) -> bool:
         """Return whether `lender` lent this connection; True also after its return."""
         return self._lender is None or self._lender is lender
 
@@ -213,19 +215,19 @@ class PooledConnection(Connection):
         if lender is not None:
             lender.forget(self._member)
 
-    def detach(self) -> None:
+    def _detach(self) -> None:
         """Give up the session; any further use of this object is an InterfaceError."""
         self._lender = self._pool = None
-        self.close_others()
+        self._close_others()
         self._core.forget_borrower()
         self._lent = None
 
-    def clean(self) -> None:
+    def _clean(self) -> None:
         """Roll back an open transaction and drop unread results."""
         if lending.drop_results(self._core):
             finish(self._core.reset())
 
-    def execute_whole(self, sql: str, params: tuple[Any, ...], timeout: Timeout) -> Cursor:
+    def _execute_whole(self, sql: str, params: tuple[Any, ...], timeout: Timeout) -> Cursor:
         """Run one statement and return a cursor that holds all its rows."""
         return _CompleteCursor(self).run(sql, params, timeout)
 
@@ -295,7 +297,7 @@ class _CompleteCursor(Cursor):
             self._has_messages, self._decoded = False, decoded
         return self
 
-    def rows_for_load(self) -> tuple[list[Any], list[str]] | None:
+    def _rows_for_load(self) -> tuple[list[Any], list[str]] | None:
         """Take the unread rows and the names of their columns, unless Arrow data can have them."""
         left, description = len(self._unread.rows), self.description
         if self._has_messages or not left or description is None:

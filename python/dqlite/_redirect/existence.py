@@ -1,3 +1,5 @@
+# ruff: noqa: SLF001
+# pyright: reportPrivateUsage=false
 """Asks the clusters which redirected databases exist, for programs that look for their files."""
 
 from __future__ import annotations
@@ -117,4 +119,4 @@ def _has_schema(path: RedirectedPath) -> bool:
     given: dict[str, Any] = {"connect_timeout": _TIMEOUT_S, **path.options}
     with closing(_standard.connect(path.target, **given)) as connection:
         timeout = given["connect_timeout"]
-        return bool(connection.value_of(_HAS_SCHEMA, OWN_PREFIX, timeout=timeout))
+        return bool(connection._value_of(_HAS_SCHEMA, OWN_PREFIX, timeout=timeout))

@@ -6,6 +6,8 @@ from dqlite import exceptions
 from dqlite._change_set import ChangeSet
 from dqlite._core.changes import FeedReader
 
+__all__ = ["ChangeFeed"]
+
 
 class ChangeFeed(FeedReader):
     """The transactions that have changed tracked tables, whole and in order.

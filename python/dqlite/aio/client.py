@@ -1,3 +1,5 @@
+# ruff: noqa: SLF001
+# pyright: reportPrivateUsage=false
 """`Client` for asyncio: members, leader and administration of a cluster."""
 
 from __future__ import annotations
@@ -18,6 +20,8 @@ from dqlite.client import DatabaseInfo, LeaderAddress, NodeInfo, NodeMetadata, R
 
 if TYPE_CHECKING:
     from dqlite.aio.pool import Pool
+
+__all__ = ["Client"]
 
 
 class Client:
@@ -68,7 +72,7 @@ class Client:
         """Return the leader's address, a `str` with `.address` and `.id`."""
         given_up = threading.Event()  # ends the search if this task is cancelled
         try:
-            return await in_thread(self._sync.cancellable(given_up.is_set).leader)
+            return await in_thread(self._sync._cancellable(given_up.is_set).leader)
         finally:
             given_up.set()
 

@@ -1,4 +1,6 @@
 # Generated from python/templates/dqlite/connection.py by tools/generate-python. Do not edit.
+# ruff: noqa: SLF001
+# pyright: reportPrivateUsage=false
 """`Connection` and `connect`."""
 
 from __future__ import annotations
@@ -53,6 +55,8 @@ from dqlite.rows import RowFactory, Shape, record_row, shape_of
 if TYPE_CHECKING:
     from dqlite import bulk
     from dqlite._core.backup.copies import BackupTarget
+
+__all__ = ["Connection", "connect"]
 
 T = TypeVar("T")
 
@@ -245,7 +249,7 @@ class Connection(SharedConnection[Executor]):
         """Run an INSERT and return the row id."""
         args = arguments(params, more)
         result: _native.Result = await self._core.perform(RUN, sql, args, ..., self._implicit())
-        self.count_changes(result)
+        self._count_changes(result)
         return result.lastrowid
 
     async def executemany(
@@ -275,7 +279,7 @@ class Connection(SharedConnection[Executor]):
         committed first. `timeout` limits each statement. Other users of a shared connection can run
         their statements in between.
         """
-        await run_script(self._core, script, timeout, self._implicit(), self.count_changes)
+        await run_script(self._core, script, timeout, self._implicit(), self._count_changes)
         return self.cursor()
 
     async def execute_batch(
@@ -343,7 +347,7 @@ class Connection(SharedConnection[Executor]):
         `prefetch` is the number of rows that are read ahead (1,000).
         """
         cursor = Cursor(self, self._made)
-        return cursor if sql is None else cursor.defer(sql, args, prefetch)
+        return cursor if sql is None else cursor._defer(sql, args, prefetch)
 
     def prepare(self, sql: str) -> PreparedStatement:
         """Return a statement that can be run many times; ProgrammingError if it is invalid."""
@@ -459,7 +463,7 @@ class Connection(SharedConnection[Executor]):
         level = ReadLevel(consistency, max_staleness, leader_fallback)
         if level not in self._others:
             other = self._others[level] = self._like(self._core.options.at_level(level))
-            other._core.callee.table = self._core.callee.table  # noqa: SLF001 - of this class
+            other._core.callee.table = self._core.callee.table
         return self._others[level]
 
     async def staleness(self, timeout: Timeout = ...) -> float | None:
@@ -654,7 +658,7 @@ class Connection(SharedConnection[Executor]):
         if self._on_lost is not None:
             self._lent.discard(self._on_lost)  # frees the place in the pool, from any thread
 
-    def give_back(self) -> Executor | None:
+    def _give_back(self) -> Executor | None:
         """Return the executor to the pool; any further use of this object is an InterfaceError."""
         core, self._lent = self._lent, None
         self._close_others()
@@ -699,17 +703,17 @@ class Connection(SharedConnection[Executor]):
                 stacklevel=1,
             )
 
-    async def run_into(
+    async def _run_into(
         self, cursor: Cursor, sql: str, args: tuple[Any, ...], timeout: Timeout
     ) -> None:
-        """Run one statement and pass the result to a cursor. For cursors."""
-        projection = cursor.projection or self._result
+        """Run one statement and pass the result to a cursor."""
+        projection = cursor._projection or self._result
         answer = await self._perform(projection, sql, args, timeout)
-        self.count_changes(answer)
-        cursor.receive(answer, self._core.session)
+        self._count_changes(answer)
+        cursor._receive(answer, self._core.session)
 
-    def stream_of(self, shape: Shape) -> _native.Projection:
-        """Return the shape of a streamed result. For cursors."""
+    def _stream_of(self, shape: Shape) -> _native.Projection:
+        """Return the shape of a streamed result."""
         return _native.Projection("stream", shape, self._core.options.types)
 
     async def _perform(
@@ -725,7 +729,7 @@ class Connection(SharedConnection[Executor]):
 
     async def _execute(self, sql: str, args: tuple[Any, ...], timeout: Timeout) -> Cursor:
         cursor = Cursor(self, self._made)
-        await self.run_into(cursor, sql, args, timeout)
+        await self._run_into(cursor, sql, args, timeout)
         return cursor
 
     def _like(self, checked: Options) -> Connection:
@@ -840,7 +844,7 @@ async def call_with_connection(
         if isinstance(result, Awaitable):
             await cast("Awaitable[Any]", result)
     finally:
-        connection.give_back()
+        connection._give_back()
 
 
 def _check_control(autocommit: bool | int, isolation_level: str | None = "IMMEDIATE") -> None:

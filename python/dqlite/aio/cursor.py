@@ -1,3 +1,5 @@
+# ruff: noqa: SLF001
+# pyright: reportPrivateUsage=false
 """`Cursor`: the rows of a statement. `Execution`: a statement that is sent when it is awaited."""
 
 from __future__ import annotations
@@ -17,6 +19,8 @@ from dqlite.rows import RowFactory, shape_of
 
 if TYPE_CHECKING:
     from dqlite.aio.connection import Connection
+
+__all__ = ["Cursor"]
 
 _END: Final = object()
 
@@ -43,8 +47,8 @@ class Cursor(StreamedCursor):
         self._pending: tuple[str, tuple[Any, ...]] | None = None
         self._prefetch: int | None = None
         self._chosen: tuple[_native.Projection, RowFactory | None] | None = None
-        self.projection: _native.Projection | None = None
-        """The requested shape; None for that of the connection. For `Connection`."""
+        self._projection: _native.Projection | None = None
+        """The requested shape; None for that of the connection."""
 
     @property
     def connection(self) -> Connection | None:
@@ -57,7 +61,7 @@ class Cursor(StreamedCursor):
         cursor = conn.cursor("SELECT name FROM users").with_row_factory(dqlite.rows.scalar_row)
         """
         shape = shape_of(row_factory)
-        projection = self._connected().stream_of(shape or "tuple")
+        projection = self._connected()._stream_of(shape or "tuple")
         self._chosen = projection, None if shape else row_factory
         return self
 
@@ -68,8 +72,8 @@ class Cursor(StreamedCursor):
         self._pending = None
         connection = self._connected()
         if self._chosen is not None:
-            self.projection, self._factory = self._chosen
-        await connection.run_into(self, sql, args, timeout)
+            self._projection, self._factory = self._chosen
+        await connection._run_into(self, sql, args, timeout)
         return self
 
     async def executemany(self, sql: str, sets: Iterable[Any], *, timeout: Timeout = ...) -> Cursor:
@@ -156,10 +160,10 @@ class Cursor(StreamedCursor):
         self._leave()
         self._close()
 
-    def receive(
+    def _receive(
         self, answer: _native.Result | _native.Stream | None, session: _native.Connection | None
     ) -> None:
-        """Store the result of a statement. For `Connection`."""
+        """Store the result of a statement."""
         if isinstance(answer, _native.Stream):
             if self._prefetch is not None:
                 answer.prefetch(self._prefetch)
@@ -168,8 +172,8 @@ class Cursor(StreamedCursor):
             self._take(answer)
         self._unread.make = self._factory
 
-    def defer(self, sql: str, args: tuple[Any, ...], prefetch: int | None) -> Cursor:
-        """Run a statement when its first row is fetched. For `Connection.cursor`."""
+    def _defer(self, sql: str, args: tuple[Any, ...], prefetch: int | None) -> Cursor:
+        """Run a statement when its first row is fetched."""
         self._pending, self._prefetch = (sql, args), prefetch
         return self
 
@@ -288,8 +292,8 @@ class _ArrivedRows:
 def gathered(answer: _native.Result | None, factory: RowFactory | None) -> Cursor:
     """Return a cursor over a complete result."""
     cursor = Cursor(None, factory)
-    cursor.receive(answer, None)
-    cursor._has_messages = False  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+    cursor._receive(answer, None)
+    cursor._has_messages = False
     return cursor
 
 

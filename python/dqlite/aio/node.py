@@ -20,6 +20,8 @@ from dqlite.node import (
     START_TIMEOUT_S,
 )
 
+__all__ = ["Node"]
+
 
 class Node(NodeProperties):
     """A dqlite node: raft, SQLite and data, in a child process that this object supervises.

@@ -1,4 +1,6 @@
 # Generated from python/templates/dqlite/pool.py by tools/generate-python. Do not edit.
+# ruff: noqa: SLF001
+# pyright: reportPrivateUsage=false
 """`Pool`: connections that stay open and are shared."""
 
 from __future__ import annotations
@@ -42,6 +44,8 @@ from dqlite.aio.leases import Lease
 from dqlite.aio.queues import Queue
 from dqlite.aio.watch import Watch
 from dqlite.rows import RowFactory, record_row, shape_of
+
+__all__ = ["Pool", "create_pool"]
 
 T = TypeVar("T")
 
@@ -95,7 +99,7 @@ class Pool(SharedPool[ExecutorPool]):
 
     async def release(self, connection: Connection) -> None:
         """Return a borrowed connection; an open transaction in it is rolled back."""
-        core = connection.give_back()
+        core = connection._give_back()
         if core is not None:
             self._lender.take_back(core)
 
@@ -415,7 +419,7 @@ class Acquisition:
     ) -> None:
         """Return the connection."""
         connection, self._connection = self._connection, None
-        core = None if connection is None else connection.give_back()
+        core = None if connection is None else connection._give_back()
         if core is not None:
             self._lender.take_back(core)
 

@@ -13,6 +13,8 @@ if TYPE_CHECKING:
     from dqlite.aio.connection import Connection
     from dqlite.aio.cursor import Cursor, Execution
 
+__all__ = ["PreparedStatement"]
+
 
 class PreparedStatement(StatementBase):
     """A statement of a connection::

@@ -12,6 +12,8 @@ from dqlite.aio._discovery import cluster_yaml
 from dqlite.aio._event_loop import in_thread
 from dqlite.client import NodeInfo, Role
 
+__all__ = ["MemoryNodeStore", "NodeStore", "YamlNodeStore"]
+
 
 @runtime_checkable
 class NodeStore(Protocol):

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from dqlite._core.executor import RUN
 from dqlite._core.transaction import Block
-from dqlite.aio._executor import ROLLBACK_MAX
 
-__all__ = ["ROLLBACK_MAX", "RUN", "Transaction"]
+__all__ = ["Transaction"]
 
 
 class Transaction(Block):

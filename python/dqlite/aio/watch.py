@@ -7,6 +7,8 @@ from typing import Any
 from dqlite import exceptions
 from dqlite._core.watch import LiveQuery
 
+__all__ = ["Watch"]
+
 
 class Watch(LiveQuery):
     """The results of a query: the present one, and then each that differs from the last.

@@ -1,3 +1,5 @@
+# ruff: noqa: SLF001
+# pyright: reportPrivateUsage=false
 """Connections for code that believes it has called ``sqlite3.connect``.
 
 They have the defaults of ``sqlite3``, and use its adapters and converters.
@@ -55,7 +57,7 @@ class Cursor(cursor.Cursor):
         if row_id is None:
             return None
         if row_id.value is None and row_id is owner.row_id and owner.address is not None:
-            row_id.value = owner.last_insert_rowid(owner.statements)
+            row_id.value = owner._last_insert_rowid(owner._statement_count)
         return row_id.value
 
     def execute(self, sql: str, params: Any = (), /, *, timeout: Timeout = ...) -> cursor.Cursor:
@@ -113,10 +115,10 @@ class Connection(connection.Connection):
         self.row_id = _RowId(None)
         return super().executescript(script, timeout=timeout)
 
-    def run_each(self, *args: Any, **options: Any) -> BatchResult:
-        """Run one statement with each set of parameters. For cursors."""
+    def _run_each(self, *args: Any, **options: Any) -> BatchResult:
+        """Run one statement with each set of parameters."""
         self.row_id = _RowId(None)
-        return super().run_each(*args, **options)
+        return super()._run_each(*args, **options)
 
     def set_progress_handler(  # pyright: ignore[reportIncompatibleMethodOverride]
         self, progress_handler: Callable[[], object] | None, n: int
@@ -137,7 +139,7 @@ class Connection(connection.Connection):
         """Return the value of an option on the node."""
         self._check_open()
         if op in _config.PRAGMAS:
-            return bool(self.value_of(f"PRAGMA {_config.PRAGMAS[op]}"))
+            return bool(self._value_of(f"PRAGMA {_config.PRAGMAS[op]}"))
         return _config.FIXED[op] if op in _config.FIXED else super().getconfig(op)
 
     def setconfig(  # pyright: ignore[reportIncompatibleMethodOverride]
@@ -145,7 +147,7 @@ class Connection(connection.Connection):
     ) -> None:
         """Set an option, or ignore a harmless one; NotSupportedError for the others."""
         if op in _config.PRAGMAS:
-            self.value_of(f"PRAGMA {_config.PRAGMAS[op]} = {int(bool(enable))}")
+            self._value_of(f"PRAGMA {_config.PRAGMAS[op]} = {int(bool(enable))}")
         if self.getconfig(op) != bool(enable) and op not in _config.IGNORED:
             why = "inside a transaction" if op in _config.PRAGMAS else "on a remote database"
             text = f"setconfig({op}, {enable}) is not possible {why}; the option keeps its value"
@@ -171,7 +173,7 @@ class Connection(connection.Connection):
         if found is None or found.name != "case_sensitive_like" or found.value is None:
             return False
         if self._local is None:
-            if found.value in _OFF or self.value_of(_SCHEMA_HAS_LIKE):
+            if found.value in _OFF or self._value_of(_SCHEMA_HAS_LIKE):
                 return False
             local = self._local = sqlite3.connect(":memory:", check_same_thread=False)
             for count in (2, 3):

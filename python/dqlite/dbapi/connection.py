@@ -19,6 +19,8 @@ from dqlite.dbapi._limits import limit
 from dqlite.dbapi._pep249 import ErrorAttributes, sqlite3_options
 from dqlite.dbapi.cursor import Cursor, check_cursor
 
+__all__ = ["Connection", "connect"]
+
 
 class Connection(ErrorAttributes, connection.Connection):
     """`dqlite.Connection` with the behaviour of ``sqlite3``.
@@ -75,13 +77,13 @@ class Connection(ErrorAttributes, connection.Connection):
         may change the value meanwhile.
         """
         place, mode = Place(name, table, column, row), "readonly" if readonly else "writable"
-        return Blob(self.value_of, self._core, place, mode)
+        return Blob(self._value_of, self._core, place, mode)
 
     def getlimit(  # pyright: ignore[reportIncompatibleMethodOverride] - the base refuses it
         self, category: int, /
     ) -> int:
         """Return a limit of the server, such as ``sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER``."""
-        options = self.value_of(
+        options = self._value_of(
             "SELECT group_concat(compile_options, ' ') FROM pragma_compile_options"
         )
         return limit(category, options.split())
@@ -115,9 +117,9 @@ class Connection(ErrorAttributes, connection.Connection):
         except exceptions.Error as error:
             error.__context__ = exc
 
-    def value_of(self, sql: str, *args: Any, timeout: Timeout = ...) -> Any:
-        """Return the first cell of a statement that begins no transaction. For cursors."""
-        return self.perform(self._core.projections.cell(0), sql, args, timeout, begins=False)
+    def _value_of(self, sql: str, *args: Any, timeout: Timeout = ...) -> Any:
+        """Return the first cell of a statement that begins no transaction."""
+        return self._perform(self._core.projections.cell(0), sql, args, timeout, begins=False)
 
     def _like(self, checked: Options) -> Connection:
         other = Connection(checked, copy(self._control))
@@ -192,5 +194,5 @@ def connect(  # noqa: PLR0917 - sqlite3's signature
     checked = sqlite3_options(locals(), busy_timeout=timeout)
     made = factory(checked, TransactionControl(autocommit, isolation_level))
     made.detect_types, made.converters = int(detect_types), WITH_DEFAULTS
-    made.open()
+    made._open_session()  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
     return made

@@ -1,3 +1,5 @@
+# ruff: noqa: SLF001
+# pyright: reportPrivateUsage=false
 """The PEP 249 cursor."""
 
 from __future__ import annotations
@@ -21,6 +23,8 @@ from dqlite.dbapi._adapters import (
     adapted,
 )
 from dqlite.rows import Shape
+
+__all__ = ["Cursor"]
 
 
 class Cursor(cursor.Cursor):
@@ -84,7 +88,7 @@ class Cursor(cursor.Cursor):
         connection: Any = self.connection
         with _declared_types.unless_unsupported():
             text = _native.strip_comments(sql)
-            answer = connection.value_of(_declared_types.QUERY, text, timeout=timeout)
+            answer = connection._value_of(_declared_types.QUERY, text, timeout=timeout)
             self._declared = _declared_types.names(answer)
 
     def _shape(self) -> Shape | None:

@@ -42,6 +42,8 @@ from dqlite.django.introspection import DatabaseIntrospection
 from dqlite.django.operations import FOR_UPDATE, DatabaseOperations
 from dqlite.django.schema import DatabaseSchemaEditor
 
+__all__ = ["CursorWrapper", "DatabaseWrapper"]
+
 _NO_GUARD: Final = nullcontext()
 
 _private.check_overrides()
@@ -261,7 +263,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         requests.follow_request(core)
 
         if not self._reads_locally():  # else the first write searches the leader
-            connection.open()
+            connection._open_session()  # noqa: SLF001
         self._process = os.getpid()
         return connection
 

@@ -16,6 +16,8 @@ from dqlite import _native
 from dqlite._core.options import HasTLS, Host, SecretTLS, Security, hosts
 from dqlite.django._settings import embedding_of, is_socket, security_in, server, target_in
 
+__all__ = ["DatabaseClient"]
+
 
 class DatabaseClient(BaseDatabaseClient):
     """Starts ``dqlite shell`` for a database of the settings."""

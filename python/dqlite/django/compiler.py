@@ -13,6 +13,14 @@ from django.db.models.sql import compiler
 
 from dqlite.django._sql.expressions import REPLACEABLE, compiled
 
+__all__ = [
+    "SQLAggregateCompiler",
+    "SQLCompiler",
+    "SQLDeleteCompiler",
+    "SQLInsertCompiler",
+    "SQLUpdateCompiler",
+]
+
 _LACKING: Final = re.compile(
     r"no such function: (django_\w+|[lr]pad|repeat|reverse|bitxor|bit_(and|or|xor))\b"
     r"|no such time zone",

@@ -12,6 +12,8 @@ from dqlite._native import quote_identifier
 from dqlite.django._settings import is_embedded
 from dqlite.django._settings.test_node import follow_to_test_node, move_to_test_node
 
+__all__ = ["DatabaseCreation"]
+
 _OWN: Final = "name NOT LIKE 'sqlite~_%' ESCAPE '~'"
 """Excludes SQLite's own tables, such as sqlite_sequence, which cannot be dropped."""
 

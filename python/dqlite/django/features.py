@@ -13,6 +13,8 @@ from dqlite._sql.text import HAS_BUILT_IN_FUNCTIONS
 from dqlite.django._settings import is_read_committed
 from dqlite.django.skips import SKIPS, SKIPS_AT_READ_COMMITTED
 
+__all__ = ["DatabaseFeatures"]
+
 
 class DatabaseFeatures(sqlite.DatabaseFeatures):
     """SQLite's features, for the version of the server instead of Python's SQLite library."""

@@ -9,6 +9,8 @@ from django.db.backends.sqlite3 import introspection as sqlite
 
 from dqlite._sql.text import OWN_PREFIX
 
+__all__ = ["DatabaseIntrospection"]
+
 
 class _FieldTypes(sqlite.FlexibleFieldLookupDict):
     base_data_types_reverse: ClassVar[Any] = {

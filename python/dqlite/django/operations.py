@@ -15,6 +15,8 @@ from django.db.backends.sqlite3 import operations as sqlite
 from dqlite.django._sql import temporal, time_zones
 from dqlite.django._sql.expressions import Compiled, named
 
+__all__ = ["DatabaseOperations"]
+
 FOR_UPDATE: Final = "/* FOR UPDATE */"
 """SQLite has no such clause. A cursor takes the write lock for a statement with this comment."""
 

@@ -12,6 +12,8 @@ from django.db import Error
 from django.db.backends.sqlite3 import schema as sqlite
 from django.db.transaction import Atomic, atomic
 
+__all__ = ["DatabaseSchemaEditor"]
+
 
 class _MigrationBlock(Atomic):
     """The block of `migration_transaction`."""

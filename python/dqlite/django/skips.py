@@ -7,6 +7,8 @@ from typing import Final
 
 import django
 
+__all__ = ["SKIPS", "SKIPS_AT_READ_COMMITTED"]
+
 _VERSION: Final = tuple(map(int, django.VERSION[:2]))
 
 _LIMITS: Final = "The test uses setlimit(); limits are set on the node."

@@ -53,6 +53,8 @@ from dqlite.django import _private, _schedules
 from dqlite.django.base import DatabaseWrapper
 from dqlite.queues import Job, Queue
 
+__all__ = ["TaskBackend"]
+
 _QUEUE_OPTIONS: Final = frozenset({"ttl", "attempts", "backoff", "history", "max_dead", "timeout"})
 _KNOWN_OPTIONS: Final = _QUEUE_OPTIONS | {"database", "atomic", "retry_on_error", "schedules"}
 _SCHEDULE_KEYS: Final = frozenset({"task", "args", "kwargs", "cron", "zone", "every", "offset"})

@@ -21,6 +21,8 @@ from dqlite.sqlalchemy._private import await_ as _await
 from dqlite.sqlalchemy._transactions import ChosenLevel, EngineControl
 from dqlite.sqlalchemy.base import BaseDialect, DqliteDialect, session_options
 
+__all__ = ["DqliteDialect_aio"]
+
 if not TYPE_CHECKING and not hasattr(connectors, "AsyncAdapt_terminate"):
 
     class AsyncAdapt_terminate:  # noqa: N801 - SQLAlchemy's name

@@ -38,6 +38,8 @@ from dqlite.sqlalchemy._url import arguments, is_node_of_dqlitepy, target_of, wi
 from dqlite.sqlalchemy.compiler import DqliteCompiler, DqliteTypeCompiler
 from dqlite.sqlalchemy.types import Date, DateTime, Time
 
+__all__ = ["DqliteDialect"]
+
 _DISCONNECT_ERRORS = (
     exceptions.ConnectionFailedError,
     exceptions.ProtocolError,
@@ -503,7 +505,7 @@ def _open(
     if dial_func is None:
         connection = EngineConnection(checked, control)
         if not is_lazy:
-            connection.open()
+            connection._open_session()  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
         return connection
 
     config = checked.config
@@ -513,7 +515,7 @@ def _open(
     bridged = EngineConnection(checked, control)
     bridged.bridge = bridge
     try:
-        bridged.open()
+        bridged._open_session()  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
     except BaseException:
         bridged.close()
         raise

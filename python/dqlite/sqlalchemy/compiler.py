@@ -7,6 +7,8 @@ from typing import Any, Literal
 from sqlalchemy import exc, types
 from sqlalchemy.dialects.sqlite import base as sqlite
 
+__all__ = ["DqliteCompiler", "DqliteTypeCompiler"]
+
 
 class DqliteCompiler(sqlite.SQLiteCompiler):
     """SQLite's compiler, with the regular expressions that are built into nodes."""

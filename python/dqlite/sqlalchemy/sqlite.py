@@ -12,6 +12,8 @@ from dqlite._core.transaction_control import LEGACY_TRANSACTION_CONTROL
 from dqlite.sqlalchemy.aio import AsyncioDriver
 from dqlite.sqlalchemy.base import BaseDialect
 
+__all__ = ["SQLiteDialect_dqlite", "SQLiteDialect_dqlite_aio"]
+
 _STATEMENT_TIMEOUT: Final = 60.0
 """The seconds that a statement may take in addition to its wait for the write lock."""
 

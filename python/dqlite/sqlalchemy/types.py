@@ -7,6 +7,8 @@ from typing import Any
 
 from sqlalchemy.dialects.sqlite import base as sqlite
 
+__all__ = ["Date", "DateTime", "Time"]
+
 
 class DateTime(sqlite.DATETIME):
     """ISO 8601 text with microseconds.

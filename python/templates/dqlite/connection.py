@@ -1,3 +1,5 @@
+# ruff: noqa: SLF001
+# pyright: reportPrivateUsage=false
 """`Connection` and `connect`."""
 
 from __future__ import annotations
@@ -62,6 +64,8 @@ from templates.marks import ASYNC, async_only, sync_only, sync_positional_only
 if TYPE_CHECKING:
     from dqlite import bulk
     from dqlite._core.backup.copies import BackupTarget
+
+__all__ = ["Connection", "connect"]
 
 T = TypeVar("T")
 
@@ -175,15 +179,9 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
 
     @sync_only
     @property
-    def statements(self) -> int:
-        """The number of statements so far. For cursors."""
+    def _statement_count(self) -> int:
+        """The number of statements so far."""
         return self._core.statements
-
-    @sync_only
-    @property
-    def readonly(self) -> int:
-        """The number of read-only blocks around the running code. Private."""
-        return self._core.readonly
 
     @sync_only
     @property
@@ -388,7 +386,7 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
 
         rows = conn.fetch("SELECT id, name FROM users WHERE age > ?", 30)
         """
-        rows: list[_native.Record] = self.perform(self._core.projections.all, sql, args, timeout)
+        rows: list[_native.Record] = self._perform(self._core.projections.all, sql, args, timeout)
         return rows
 
     if ASYNC:
@@ -403,7 +401,7 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
     @sync_only
     def fetchrow(self, sql: str, *args: Any, timeout: Timeout = ...) -> _native.Record | None:
         """Return the first row, or None if there is none."""
-        row: _native.Record | None = self.perform(self._core.projections.first, sql, args, timeout)
+        row: _native.Record | None = self._perform(self._core.projections.first, sql, args, timeout)
         return row
 
     @async_only
@@ -423,7 +421,7 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
     @sync_only
     def fetchval(self, sql: str, *args: Any, column: int = 0, timeout: Timeout = ...) -> Any:
         """Return one cell of the first row, or None if there is no row."""
-        return self.perform(self._core.projections.cell(column), sql, args, timeout)
+        return self._perform(self._core.projections.cell(column), sql, args, timeout)
 
     @async_only
     async def fetchmany(
@@ -484,7 +482,7 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
         """Run an INSERT and return the row id."""
         args = arguments(params, more)
         result: _native.Result = await self._core.perform(RUN, sql, args, ..., self._implicit())
-        self.count_changes(result)
+        self._count_changes(result)
         return result.lastrowid
 
     @async_only
@@ -524,7 +522,7 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
         committed first. `timeout` limits each statement. Other users of a shared connection can run
         their statements in between.
         """
-        await run_script(self._core, script, timeout, self._implicit(), self.count_changes)
+        await run_script(self._core, script, timeout, self._implicit(), self._count_changes)
         return self.cursor()
 
     @sync_positional_only("statements")
@@ -643,7 +641,7 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
         `prefetch` is the number of rows that are read ahead (1,000).
         """
         cursor = Cursor(self, self._made)
-        return cursor if sql is None else cursor.defer(sql, args, prefetch)
+        return cursor if sql is None else cursor._defer(sql, args, prefetch)
 
     @sync_only
     def cursor(self) -> Cursor:
@@ -764,7 +762,7 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
         level = ReadLevel(consistency, max_staleness, leader_fallback)
         if level not in self._others:
             other = self._others[level] = self._like(self._core.options.at_level(level))
-            other._core.callee.table = self._core.callee.table  # noqa: SLF001 - of this class
+            other._core.callee.table = self._core.callee.table
         return self._others[level]
 
     @async_only
@@ -983,10 +981,10 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
             self.terminate()
         else:
             self._core.close()
-            self.close_others()
+            self._close_others()
 
     @sync_only
-    def close_others(self) -> None:
+    def _close_others(self) -> None:
         """Close the connections of `with_consistency`, of leases and of queues."""
         self._close_companions()
         while self._others:
@@ -1004,7 +1002,7 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
             self._lent.discard(self._on_lost)  # frees the place in the pool, from any thread
 
     @async_only
-    def give_back(self) -> Executor | None:
+    def _give_back(self) -> Executor | None:
         """Return the executor to the pool; any further use of this object is an InterfaceError."""
         core, self._lent = self._lent, None
         self._close_others()
@@ -1053,13 +1051,13 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
             )
 
     @sync_only
-    def open(self) -> None:
-        """Find the leader and open the database, unless there is a session. Private."""
+    def _open_session(self) -> None:
+        """Find the leader and open the database, unless there is a session."""
         with self._core.connected(None, None):
             pass
 
     @sync_only
-    def perform(
+    def _perform(
         self,
         projection: _native.Projection,
         sql: str,
@@ -1068,25 +1066,25 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
         *,
         begins: bool = True,
     ) -> Any:
-        """Run one statement and return its result in the shape of `projection`. Private."""
+        """Run one statement and return its result in the shape of `projection`."""
         return self._core.run(projection, sql, args, timeout, self._control if begins else None)
 
     @sync_only
-    def run(
+    def _run_streamed(
         self, sql: str, params: tuple[Any, ...], shape: Shape, timeout: Timeout
     ) -> tuple[_native.Result | _native.Stream | None, _native.Connection | None]:
-        """Run one statement; return the result and its session. For cursors."""
+        """Run one statement; return the result and its session."""
         core = self._core
         projection = core.projections.streamed(shape)
         answer = core.run(projection, sql, params, timeout, self._control)
-        self.count_changes(answer)
+        self._count_changes(answer)
         return answer, core.session
 
     @sync_only
-    def run_each(
+    def _run_each(
         self, sql: str, sets: Iterable[Params], shape: Shape, timeout: Timeout
     ) -> BatchResult:
-        """Run one statement with each set of parameters; all take effect or none. For cursors."""
+        """Run one statement with each set of parameters; all take effect or none."""
         if _native.statement_verb(sql) not in CHANGING:
             text = "executemany() takes INSERT, REPLACE, UPDATE and DELETE"
             raise exceptions.ProgrammingError(text, outcome="not_sent")
@@ -1096,64 +1094,66 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
         return result
 
     @sync_only
-    def allowing(self, allowed: Allowed) -> AbstractContextManager[Allowed]:
-        """Return a part of a call that limits signal handlers and callbacks. Private."""
+    def _allowing(self, allowed: Allowed) -> AbstractContextManager[Allowed]:
+        """Return a part of a call that limits signal handlers and callbacks."""
         return self._core.allowing(allowed)
 
     @sync_only
-    def transaction_of_call(self, timeout: Timeout) -> Transaction:
-        """Return a transaction block that is a step of a call. Private."""
+    def _transaction_of_call(self, timeout: Timeout) -> Transaction:
+        """Return a transaction block that is a step of a call."""
         return Transaction(
             self, "immediate", force_rollback=False, timeout=timeout, is_part_of_call=True
         )
 
     @sync_only
-    def check_outside_call(self) -> None:
-        """Raise InterfaceError in the middle of a call of this thread. For cursors."""
+    def _check_outside_call(self) -> None:
+        """Raise InterfaceError in the middle of a call of this thread."""
         self._core.check_outside_call()
 
     @sync_only
-    def check_outside_read(self, stream: _native.Stream) -> None:
-        """Raise InterfaceError while this thread waits for rows of a stream. For cursors."""
+    def _check_outside_read(self, stream: _native.Stream) -> None:
+        """Raise InterfaceError while this thread waits for rows of a stream."""
         if self._core.awaited is stream:
             self._core.check_outside_call()
 
     @sync_only
-    def last_insert_rowid(self, statement: int) -> int | None:
-        """Return the last row id, if statement number `statement` was the last. For cursors."""
-        if self.closed or statement != self.statements:
+    def _last_insert_rowid(self, statement: int) -> int | None:
+        """Return the last row id, if statement number `statement` was the last."""
+        if self.closed or statement != self._statement_count:
             return None
         cell = self._core.projections.cell(0)
-        rowid: int | None = self.perform(cell, LAST_ROWID, (), begins=False)
+        rowid: int | None = self._perform(cell, LAST_ROWID, (), begins=False)
         return rowid
 
     @sync_only
-    def read_on(self, session: _native.Connection, stream: _native.Stream) -> None:
-        """Wait until a stream has more rows or ends. For cursors."""
+    def _read_on(self, session: _native.Connection, stream: _native.Stream) -> None:
+        """Wait until a stream has more rows or ends."""
         core = self._core
         with core.guard(), core.lock.turn(core.seconds(...)):
             core.read_on(session, stream)
 
     @sync_only
-    def reader(self, session: _native.Connection, stream: _native.Stream) -> Callable[[], None]:
-        """Return `read_on` for other threads, even if this thread is in a block. For cursors."""
+    def _stream_reader(
+        self, session: _native.Connection, stream: _native.Stream
+    ) -> Callable[[], None]:
+        """Return `_read_on` for other threads, even if this thread is in a block."""
         if self._core.lock.is_inside():
             return lambda: self._core.read_on(session, stream)
-        return partial(self.read_on, session, stream)
+        return partial(self._read_on, session, stream)
 
     @async_only
-    async def run_into(
+    async def _run_into(
         self, cursor: Cursor, sql: str, args: tuple[Any, ...], timeout: Timeout
     ) -> None:
-        """Run one statement and pass the result to a cursor. For cursors."""
-        projection = cursor.projection or self._result
+        """Run one statement and pass the result to a cursor."""
+        projection = cursor._projection or self._result
         answer = await self._perform(projection, sql, args, timeout)
-        self.count_changes(answer)
-        cursor.receive(answer, self._core.session)
+        self._count_changes(answer)
+        cursor._receive(answer, self._core.session)
 
     @async_only
-    def stream_of(self, shape: Shape) -> _native.Projection:
-        """Return the shape of a streamed result. For cursors."""
+    def _stream_of(self, shape: Shape) -> _native.Projection:
+        """Return the shape of a streamed result."""
         return _native.Projection("stream", shape, self._core.options.types)
 
     @async_only
@@ -1171,7 +1171,7 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
     @async_only
     async def _execute(self, sql: str, args: tuple[Any, ...], timeout: Timeout) -> Cursor:
         cursor = Cursor(self, self._made)
-        await self.run_into(cursor, sql, args, timeout)
+        await self._run_into(cursor, sql, args, timeout)
         return cursor
 
     def _like(self, checked: Options) -> Connection:
@@ -1294,7 +1294,7 @@ def connect(
     else:
         connection = Connection(checked, TransactionControl(autocommit, isolation_level))
         connection.row_factory, connection.on_connect = row_factory, on_connect
-        connection.open()
+        connection._open_session()
         return connection
 
 
@@ -1322,7 +1322,7 @@ async def call_with_connection(
         if isinstance(result, Awaitable):
             await cast("Awaitable[Any]", result)
     finally:
-        connection.give_back()
+        connection._give_back()
 
 
 @async_only

@@ -1,3 +1,5 @@
+# ruff: noqa: SLF001
+# pyright: reportPrivateUsage=false
 """`Pool`: connections that stay open and are shared."""
 
 from __future__ import annotations
@@ -51,6 +53,11 @@ if ASYNC:
     from dqlite.aio._pool_hooks import Hook
 else:
     from dqlite._pool.pooled_connection import Hook
+
+if ASYNC:
+    __all__ = ["Pool", "create_pool"]
+else:
+    __all__ = ["ConnectionPool"]
 
 T = TypeVar("T")
 
@@ -204,14 +211,14 @@ class Pool(SharedPool[ExecutorPool if ASYNC else Lender]):
     @async_only
     async def release(self, connection: Connection) -> None:
         """Return a borrowed connection; an open transaction in it is rolled back."""
-        core = connection.give_back()
+        core = connection._give_back()
         if core is not None:
             self._lender.take_back(core)
 
     @sync_only
     def release(self, connection: Connection) -> None:
         """Return a borrowed connection; an open transaction in it is rolled back."""
-        if not isinstance(connection, PooledConnection) or not connection.belongs_to(self._lender):
+        if not isinstance(connection, PooledConnection) or not connection._belongs_to(self._lender):
             text = "this connection is not one of this pool"
             raise exceptions.InterfaceError(text)
         connection.release()
@@ -283,7 +290,7 @@ class Pool(SharedPool[ExecutorPool if ASYNC else Lender]):
         """
         connection = self._lender.lend(self, self._acquire_timeout)
         with connection:
-            return connection.execute_whole(sql, (params, *more), timeout)
+            return connection._execute_whole(sql, (params, *more), timeout)
 
     @async_only
     async def executemany(
@@ -635,7 +642,7 @@ class Acquisition:
     ) -> None:
         """Return the connection."""
         connection, self._connection = self._connection, None
-        core = None if connection is None else connection.give_back()
+        core = None if connection is None else connection._give_back()
         if core is not None:
             self._lender.take_back(core)
 

@@ -13,7 +13,7 @@ import pytest
 PACKAGE = Path(__file__).parents[2] / "dqlite"
 
 OURS = {
-    *("_core", "_check_open", "_implicit"),  # of our connections
+    *("_core", "_check_open", "_implicit", "_open_session", "_value_of"),  # of our connections
     *("_migrations", "_modes"),  # of our Django backend
     *("_fields", "_replace"),  # documented for named tuples
 }

@@ -379,7 +379,7 @@ def test_handler_does_not_wait_for_a_connection_that_its_thread_is_returning(url
     pool = dqlite.ConnectionPool(url)
     conn = idle_thread.submit(pool.acquire).result()
 
-    with at_call_of("clean", pool.close):
+    with at_call_of("_clean", pool.close):
         pool.release(conn)
     assert pool.closed
     assert pool.get_size() == 0
@@ -664,7 +664,7 @@ def test_exception_at_any_step_of_a_block_leaves_no_transaction(conn, name):
     step = 0
     with ThreadPoolExecutor(1) as other:
         while is_interrupted_at(step):
-            assert (conn.in_transaction, conn.readonly) == (False, 0), step
+            assert (conn.in_transaction, conn._core.readonly) == (False, 0), step  # noqa: SLF001
             assert other.submit(conn.fetchval, "select 1", timeout=10).result() == 1, step
             step += 1
     assert step > 50
@@ -820,7 +820,7 @@ def test_source_and_progress_of_a_load_use_its_connection(url):
 def test_no_call_comes_between_the_statements_of_a_script(conn, name):
     conn.execute("create table t(a)")
     seen = []
-    with at_call_of("count_changes", outcome_of(lambda: CALLS[name](conn), seen)):
+    with at_call_of("_count_changes", outcome_of(lambda: CALLS[name](conn), seen)):
         conn.executescript("begin; insert into t values (1); rollback")
 
     assert NESTED in str(seen[0])

@@ -333,7 +333,7 @@ def test_interrupt_ends_leader_search(until):
         )
         conn = dqlite.Connection(checked)
         with ThreadPoolExecutor(1) as other:
-            looking = other.submit(conn.open)
+            looking = other.submit(conn._open_session)  # noqa: SLF001
             until(lambda: conn.interrupt() or looking.done())
             with interrupted(outcome="not_sent"):
                 looking.result()

@@ -33,7 +33,7 @@ class NativeView(Connection):
     async def executescript(self, script: str, /, *, timeout: Timeout = ...) -> Cursor:
         """Run a script inside the implicit transaction, which ``sqlite3`` would commit first."""
         await run_script(
-            self._core, script, timeout, self._control, self.count_changes, as_sqlite3=False
+            self._core, script, timeout, self._control, self._count_changes, as_sqlite3=False
         )
         return self.cursor()
 

@@ -1,3 +1,5 @@
+# ruff: noqa: SLF001
+# pyright: reportPrivateUsage=false
 """The connection of `dqlite.aio.dbapi`, and `connect` with the arguments of aiosqlite."""
 
 from __future__ import annotations
@@ -36,6 +38,8 @@ from dqlite.dbapi import _declared_types
 from dqlite.dbapi._adapters import FOR_FRAMEWORKS, WITH_DEFAULTS, adapted
 from dqlite.dbapi._pep249 import ErrorAttributes, sqlite3_options
 from dqlite.rows import RowFactory
+
+__all__ = ["Connection", "connect"]
 
 T = TypeVar("T")
 
@@ -345,21 +349,25 @@ class Connection(ErrorAttributes, Coroutine[Any, Any, "Connection"]):
 
     # For cursors.
 
-    async def run(self, sql: str, params: Params) -> tuple[_native.Result | None, Sequence[str]]:
-        """Run one statement; return its result and the types for converters. For cursors."""
+    async def _run_in_turn(
+        self, sql: str, params: Params
+    ) -> tuple[_native.Result | None, Sequence[str]]:
+        """Run one statement; return its result and the types for converters."""
         return await self._in_turn(self._run, sql, params)
 
-    async def run_each(self, sql: str, sets: Iterable[Params]) -> tuple[BatchResult, Sequence[str]]:
-        """Run one statement with each set of parameters; all take effect or none. For cursors."""
+    async def _run_each_in_turn(
+        self, sql: str, sets: Iterable[Params]
+    ) -> tuple[BatchResult, Sequence[str]]:
+        """Run one statement with each set of parameters; all take effect or none."""
         return await self._in_turn(self._run_each, sql, sets)
 
-    async def run_script(self, script: str) -> None:
-        """Run the statements of a script. For cursors."""
-        count = self._native.count_changes
+    async def _run_script_in_turn(self, script: str) -> None:
+        """Run the statements of a script."""
+        count = self._native._count_changes
         await self._in_turn(run_script, self._core, script, ..., self._control, count)
 
     def _implicit(self) -> TransactionControl:
-        """Return the rules for implicit transactions. For `Job.complete`."""
+        """Return the rules for implicit transactions."""
         return self._control
 
     async def _in_turn(self, work: Callable[..., Coroutine[Any, Any, T]], *args: Any) -> T:
@@ -415,7 +423,7 @@ class Connection(ErrorAttributes, Coroutine[Any, Any, "Connection"]):
         done: _native.Result | None = await self._core.perform(
             projection, sql, one_set(adapted(params)), ..., self._control
         )
-        self._native.count_changes(done)
+        self._native._count_changes(done)
         return done, declared
 
     async def _run_each(
@@ -427,7 +435,7 @@ class Connection(ErrorAttributes, Coroutine[Any, Any, "Connection"]):
         done = await perform_many(
             self._core, projection, sql, converted(adapted, sets), ..., self._control
         )
-        self._native.count_changes(done)
+        self._native._count_changes(done)
         result.add(done)
         return result, declared
 

@@ -1,3 +1,5 @@
+# ruff: noqa: SLF001
+# pyright: reportPrivateUsage=false
 """The cursor of `dqlite.aio.dbapi`."""
 
 from __future__ import annotations
@@ -16,6 +18,8 @@ from dqlite.rows import RowFactory, tuple_row, usable
 
 if TYPE_CHECKING:
     from dqlite.aio.dbapi.connection import Connection
+
+__all__ = ["Cursor"]
 
 
 class Cursor(CursorBase):
@@ -64,7 +68,7 @@ class Cursor(CursorBase):
     async def _execute(self, sql: str, params: Params) -> Cursor:
         self._check()
         self._take(None)
-        self._take(*await self._connection.run(sql, params))
+        self._take(*await self._connection._run_in_turn(sql, params))
         return self
 
     def executemany(self, sql: str, sets: Iterable[Params], /) -> PendingResult[Cursor]:
@@ -74,7 +78,7 @@ class Cursor(CursorBase):
     async def _executemany(self, sql: str, sets: Iterable[Params]) -> Cursor:
         self._check()
         self._take(None)
-        self._take(*await self._connection.run_each(sql, sets))
+        self._take(*await self._connection._run_each_in_turn(sql, sets))
         return self
 
     def executescript(self, script: str, /) -> PendingResult[Cursor]:
@@ -84,7 +88,7 @@ class Cursor(CursorBase):
     async def _executescript(self, script: str) -> Cursor:
         self._check()
         self._take(None)
-        await self._connection.run_script(script)
+        await self._connection._run_script_in_turn(script)
         return self
 
     async def fetchone(self) -> Any:

@@ -21,6 +21,8 @@ from dqlite._blocking.worker import Source, run_threads
 from dqlite.django import _schedules
 from dqlite.queues import Job
 
+__all__ = ["Command"]
+
 _STOP_TIMEOUT_S: Final = 3.0
 _BUSY_PAUSE_S: Final = 0.05
 
