@@ -2,7 +2,7 @@
 
 Before a transaction's first write, each query runs alone. The first write or locking query begins
 an immediate transaction. A savepoint before that is not sent, because it would begin a snapshot.
-The beginning of the transaction stands for that savepoint. `session.short_lock` saves round trips.
+The beginning of the transaction stands for that savepoint. `short_lock` saves round trips.
 """
 
 from __future__ import annotations

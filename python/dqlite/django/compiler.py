@@ -1,5 +1,5 @@
 # pyright: basic
-"""SQL compilers that replace some of Django's expressions; see `expressions`."""
+"""SQL compilers that replace some of Django's expressions; see `_sql.expressions`."""
 
 from __future__ import annotations
 
