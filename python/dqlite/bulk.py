@@ -25,8 +25,8 @@ from typing import Any, Final, Protocol, TypeAlias, runtime_checkable
 
 from dqlite import _native, exceptions
 from dqlite._core.cursor import Shape
+from dqlite._core.executor import Allowed
 from dqlite._core.options import Timeout
-from dqlite._core.session.waiting import Allowed
 from dqlite._sql.parameters import Params
 from dqlite.cursor import Cursor
 

@@ -25,7 +25,7 @@ from dqlite._core.coordination.companions import Companions
 from dqlite._core.coordination.lease import LeaseCore
 from dqlite._core.coordination.queue import QueueCore
 from dqlite._core.cursor import BatchResult
-from dqlite._core.executor import PING, RUN
+from dqlite._core.executor import PING, RUN, Allowed
 from dqlite._core.finalizer import skipped_at_exit
 from dqlite._core.options import (
     BYTES_MAX,
@@ -39,7 +39,6 @@ from dqlite._core.options import (
     seconds_left,
 )
 from dqlite._core.script import run_script
-from dqlite._core.session.waiting import Allowed
 from dqlite._core.transaction import Mode, begin, send_unsent_begin
 from dqlite._core.transaction_control import SessionMode, TransactionControl
 from dqlite._sql.parameters import Params, Statement
@@ -132,7 +131,7 @@ class Connection(SharedConnection[BlockingExecutor]):
     @on_connect.setter
     def on_connect(self, callback: Callable[[Any], object] | None) -> None:
         self._on_connect = callback
-        self._core.on_connect = None if callback is None else partial(self._greet, callback)
+        self._core.setup.on_connect = None if callback is None else partial(self._greet, callback)
 
     @property
     def _statement_count(self) -> int:

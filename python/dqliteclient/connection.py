@@ -177,7 +177,7 @@ class DqliteConnection:
         ).without_busy_retries()
 
         executor = Executor(checked)
-        executor.on_connect = partial(check_leader, self.redirect_policy)
+        executor.setup.on_connect = partial(check_leader, self.redirect_policy)
         with connect_errors(self._address, self._attempt_timeout):
             await executor.open(self._attempt_timeout)
 

@@ -13,11 +13,11 @@ from dqlite import _native, exceptions
 from dqlite._blocking.callback_savepoints import CallbackSavepoints
 from dqlite._blocking.connection_lock import ConnectionLock, refuse_nested_call
 from dqlite._core import enclosing
-from dqlite._core.executor import DELAYED_COMMITS, RUN, Executor
+from dqlite._core.executor import DELAYED_COMMITS, RUN, Allowed, Executor
 from dqlite._core.functions import Callee
 from dqlite._core.options import Options, Timeout, seconds_left
 from dqlite._core.query_log import QueryTimer
-from dqlite._core.session.waiting import Allowed
+from dqlite._core.session import attempts, near_reads
 from dqlite._core.transaction import all_or_nothing
 from dqlite._core.transaction_control import TransactionControl
 from dqlite._exception_bridge import reclassify
@@ -180,14 +180,14 @@ class BlockingExecutor(Executor):
         deadline: float | None,
         begun: float,
     ) -> Any:
-        session = self.session
+        session, near = self.session, self.near
         if (
             session is None
             or self._interrupts != self._interrupts_before
-            or (self.is_near and not self.decider.stays_near(sql, session, self._parked))
+            or (near.is_current and not self.decider.stays_near(sql, session, near.parked))
             or (self.belongs_to_thread and session.needs_write_lock(sql))
         ):
-            return finish(self._attempt(projection, sql, args, deadline))
+            return finish(attempts.attempt(self, projection, sql, args, deadline))
 
         if self.writes is not None:
             self._count_write(sql)
@@ -195,7 +195,7 @@ class BlockingExecutor(Executor):
             return session.run(projection, sql, args, seconds_left(deadline))
         except exceptions.Error as error:
             own = _interrupted_by(error, sql) if _is_from_python(error) else error
-            return finish(self._attempt(projection, sql, args, deadline, (own, begun)))
+            return finish(attempts.attempt(self, projection, sql, args, deadline, (own, begun)))
         except BaseException:
             self._after_signal(session, sql)
             raise
@@ -372,7 +372,7 @@ class BlockingExecutor(Executor):
         """Lock the connection within `seconds`, and provide a session that is ready."""
         with self.guard(), self.lock.turn(seconds):
             self._start_request()
-            yield finish(self.ready(deadline))
+            yield finish(near_reads.ready(self, deadline))
 
     async def open_by(self, deadline: float | None) -> None:
         """Find the leader and open the database, unless there is a session."""
@@ -383,7 +383,7 @@ class BlockingExecutor(Executor):
     def read_on(self, session: _native.Connection, stream: _native.Stream) -> None:
         """Wait until a stream has more rows or ends. The caller has the lock."""
         self._discard_old_interrupts()
-        self._check_interrupt(None)
+        self.check_interrupt(None)
         outer = self.awaited
         try:
             self.awaited = stream
@@ -419,10 +419,10 @@ class BlockingExecutor(Executor):
         self._end_interrupted_calls()
         super().abandoned(sql)
 
-    async def _dial(self, config: _native.Config, seconds: float) -> _native.Connection:
+    async def dial(self, config: _native.Config, seconds: float) -> _native.Connection:
         return _native.dial(config, seconds, self._is_interrupted)
 
-    async def _send(
+    async def send(
         self,
         session: _native.Connection,
         projection: _native.Projection,
@@ -434,7 +434,7 @@ class BlockingExecutor(Executor):
     ) -> Any:
         if self._interrupts != self._interrupts_before:
             if _native.statement_kind(sql) != "rollback":
-                self._check_interrupt(None)
+                self.check_interrupt(None)
             session.forgive()
         self._count_write(sql)
         try:
@@ -455,7 +455,7 @@ class BlockingExecutor(Executor):
         sets: Iterable[Any],
         deadline: float | None,
     ) -> Any:
-        self._check_interrupt(None)
+        self.check_interrupt(None)
         self._count_write(sql)
         try:
             return session.run_many(projection, sql, sets, seconds_left(deadline))
@@ -471,8 +471,8 @@ class BlockingExecutor(Executor):
     def _note_thread_has_lock(self) -> None:
         enclosing.enter_until_end(self)
 
-    def _run_statement_checks(self, sql: str) -> None:
-        super()._run_statement_checks(sql)
+    def run_statement_checks(self, sql: str) -> None:
+        super().run_statement_checks(sql)
         if self.belongs_to_thread:
             enclosing.refuse_lock_of_thread(self, sql)
 
@@ -493,7 +493,7 @@ class BlockingExecutor(Executor):
         if session.draining:
             self.abandoned(sql)
 
-    def _is_inside_transaction_block(self) -> bool:
+    def is_inside_transaction_block(self) -> bool:
         return self.lock.is_inside()
 
     def _start_request(self) -> None:
@@ -527,7 +527,7 @@ class BlockingExecutor(Executor):
             if call.before != self._interrupts:
                 call.before, call.is_over = self._interrupts, True
 
-    def _check_interrupt(self, error: exceptions.Error | None) -> None:
+    def check_interrupt(self, error: exceptions.Error | None) -> None:
         """Raise if the call was interrupted: before a retry after `error`, or before a request."""
         if not self._is_interrupted():
             return

@@ -1,46 +1,62 @@
 """Runs the statements of a connection in order, and begins and ends its transactions.
 
 The `decider` of an executor says where a statement runs, and what follows its failure. The executor
-takes those steps. It is built in layers, and each class derives from the one before it:
+takes those steps. Its base `SessionState` has the session and the transaction, and three parts with
+their own state: `near`, `failover` and `setup`. The steps are functions in the folder `session`.
+Each of these modules uses only those above it:
 
-| class | job |
+| module | steps |
 |---|---|
-| `SessionState` | the state of the session and its transaction |
-| `Waiting` | what the subclasses for threads and for tasks must supply |
-| `SessionSetup` | the settings and callbacks of a new session |
-| `Failover` | the steps that lead to a new session |
-| `Recovery` | broken transactions |
-| `NearReads` | the second session of the level ``fresh`` |
-| `Attempts` | retries of one statement |
-| `ShortLock` | statements that travel with the next one |
-| `Executor` | the order of statements, implicit transactions, commits |
+| `session_setup` | the settings and callbacks of a new session |
+| `failover` | the way to a new session |
+| `recovery` | broken transactions |
+| `near_reads` | the second session of the level ``fresh`` |
+| `attempts` | retries of one statement |
+| `short_lock` | statements that travel with the next one |
 """
 
 from __future__ import annotations
 
+from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Generator, Iterable
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final, Literal, Protocol
+from typing import TYPE_CHECKING, Any, Final, Literal, Protocol, TypeAlias, TypeVar
 
 from dqlite import _native, exceptions
 from dqlite._core import foreign_keys
 from dqlite._core.options import Options, Timeout, deadline_after
 from dqlite._core.query_log import Logger, QueryTimer, shown_text
-from dqlite._core.session.short_lock import ShortLock
-from dqlite._core.session.waiting import RUN, UNSENT
+from dqlite._core.session import attempts, near_reads, recovery, short_lock
+from dqlite._core.session.parts import Hook
+from dqlite._core.session.session_state import RUN, UNSENT, SessionState
 from dqlite._core.transaction_control import TransactionControl, check_readonly
 
 if TYPE_CHECKING:
     from dqlite._core.functions import Callee
 
-__all__ = ["DELAYED_COMMITS", "PING", "RUN", "UNSENT", "Executor", "Fate"]
+__all__ = ["DELAYED_COMMITS", "PING", "RUN", "UNSENT", "Allowed", "Executor", "Fate"]
+
+T = TypeVar("T")
+
+Allowed: TypeAlias = Literal["nothing", "statements", "everything"]
+"""What other code of the thread may do with the connection during a call of several steps.
+
+``"statements"`` excludes the end of the transaction, and of savepoints from before that part.
+"""
 
 PING: Final = "SELECT 1 AS ping"
 """This statement leaves the report of lost temporary objects to the next one."""
 
 _WAITED: Final = _native.Projection("value")
 _SESSION_LOST: Final = (True, "")
+_NO_GUARD: Final = nullcontext()
+_RESET_TIMEOUT_S: Final = 1.0
+
+_DEFINING: Final = frozenset({"attach", "create", "detach", "drop"})
+_ENDING: Final = frozenset({"commit", "release", "rollback"})
+_TEMPORARY_OBJECTS: Final = """SELECT name FROM sqlite_temp_master WHERE name NOT GLOB 'sqlite_*'
+    UNION ALL SELECT name FROM pragma_database_list WHERE seq > 1"""
 
 
 class Delay(Protocol):
@@ -78,8 +94,11 @@ class Fate:
         self.is_implied = not control.expects_begin(sql)
 
 
-class Executor(ShortLock):
-    """Runs one statement at a time on one session at a time; pools keep it between borrowers."""
+class Executor(SessionState):
+    """Runs one statement at a time on one session at a time; pools keep it between borrowers.
+
+    The subclasses for threads and for tasks say how to wait.
+    """
 
     def __init__(self, options: Options, callee: Callee | None = None) -> None:
         """Start without a session; nothing is sent."""
@@ -103,6 +122,8 @@ class Executor(ShortLock):
         self.unsent_begin: Callable[[], TransactionControl | None] = lambda: None
         """Returns the rules of a framework's transaction while that waits for its first write."""
         self._announce: Callable[[str], Awaitable[None]] | None = None
+        self._may_lack_objects = False
+        """Whether a temporary object may be gone that the session still counts."""
 
     @contextmanager
     def announcing_to(self, listener: Callable[[str], Awaitable[None]]) -> Generator[None]:
@@ -147,10 +168,10 @@ class Executor(ShortLock):
                     return None
                 self.check_keeps_transaction(sql)
                 self.start_statement()
-                self._is_pinging = sql == PING
+                self.failover.is_pinging = sql == PING
                 return await self._run_steps(projection, sql, args, deadline, control, begun=begun)
             finally:
-                self._is_pinging = False
+                self.failover.is_pinging = False
                 self.give_turn(turn)
 
     def can_send_at_once(self, *, calls_loggers: bool = False) -> bool:
@@ -168,7 +189,10 @@ class Executor(ShortLock):
             return False
 
         level = self.options.consistency
-        has_route = level == "fresh" and self.is_near if self.is_routed else level != "linearizable"
+        if self.near.is_routed:
+            has_route = level == "fresh" and self.near.is_current
+        else:
+            has_route = level != "linearizable"
         return has_route and not self.closed and self.usable()
 
     async def _run_steps(
@@ -196,11 +220,11 @@ class Executor(ShortLock):
 
             timer = QueryTimer(sql, args, begun) if begun and self.loggers else None
             if unsent is not None:
-                sending = self._attempt_behind(unsent, projection, sql, args, deadline)
+                sending = short_lock.attempt_behind(self, unsent, projection, sql, args, deadline)
             elif control is not None and control.is_read_committed:
-                sending = self._attempt_or_delay(projection, sql, args, deadline)
+                sending = short_lock.attempt_or_delay(self, projection, sql, args, deadline)
             else:
-                sending = self._attempt(projection, sql, args, deadline)
+                sending = attempts.attempt(self, projection, sql, args, deadline)
             answer = await (sending if timer is None else self._logged(timer, sending))
 
             self._follow_success(sql)
@@ -244,13 +268,13 @@ class Executor(ShortLock):
                 if self.trace is not None:
                     with self.observing():
                         self.trace(sql)
-                session = await self.ready(deadline)
+                session = await near_reads.ready(self, deadline)
                 if not self.in_transaction:
                     text = (
                         "another caller of this connection has ended the transaction of this call"
                     )
                     raise exceptions.OperationalError(text, outcome="not_sent", retry="no")
-                self._run_statement_checks(sql)
+                self.run_statement_checks(sql)
                 answer = await self._send_sets(session, projection, sql, sets, deadline)
                 self._follow_transaction(sql)
             except exceptions.Error as error:
@@ -276,7 +300,7 @@ class Executor(ShortLock):
                     raise exceptions.InterfaceError(wait.IN_TRANSACTION)
                 if may_reconnect:
                     limit = None if seconds is None else max(seconds, wait.reply_timeout)
-                    return await self._attempt(_WAITED, "", (wait,), deadline_after(limit))
+                    return await attempts.attempt(self, _WAITED, "", (wait,), deadline_after(limit))
                 return await self._wait_on_session(wait)
             finally:
                 self.give_turn(turn)
@@ -284,9 +308,9 @@ class Executor(ShortLock):
     def another(self, options: Options) -> Executor:
         """Return an executor without a session that has the same functions and `on_connect`."""
         other = type(self)(options._replace(reconnect=True))
-        other.on_connect, other.callee.table = self.on_connect, self.callee.table
+        other.setup.on_connect, other.callee.table = self.setup.on_connect, self.callee.table
         if self.shares_settings and self.leader_session is not None:
-            other.first_settings = self.leader_session.settings()
+            other.setup.first_settings = self.leader_session.settings()
         return other
 
     def discard(self) -> None:
@@ -316,7 +340,9 @@ class Executor(ShortLock):
         """
         if control is None:
             return False
-        return control.withdraws_begin(error) or (self.address is None and self._may_recover())
+        if control.withdraws_begin(error):
+            return True
+        return self.address is None and recovery.may_recover(self)
 
     async def commit(self) -> None:
         """Commit the open transaction; nothing happens without one."""
@@ -369,13 +395,78 @@ class Executor(ShortLock):
             self.trace, self.loggers = None, []
             self.settings_changed()
 
+    async def end_if_aborted(self, error: BaseException, timeout: Timeout) -> None:
+        """Handle a transaction that the server has rolled back in `perform_sets`, if it has."""
+        if isinstance(error, exceptions.Error) and error.outcome is not exceptions.Outcome.NOT_SENT:
+            # A server that reports no status reveals the rollback only by a later error.
+            self.first_error = None
+            self.keep_if_first(error)
+
+        if self.broken and self.session is not None and self.session.aborted:
+            seconds = self.seconds(timeout)
+            with self.guard():
+                turn = await self.take_turn(seconds)
+                try:
+                    if self.broken:  # another caller may have rolled back meanwhile
+                        await recovery.end_aborted(self, error, deadline_after(seconds))
+                finally:
+                    self.give_turn(turn)
+
+    async def reset(self) -> None:
+        """Roll back within a second, or close the session. For pools."""
+        try:
+            await recovery.end_broken(self, monotonic() + _RESET_TIMEOUT_S)
+        except exceptions.Error:
+            self.terminate()
+
+    def limit_replies(self, size: int) -> None:
+        """Let this session and all later ones reject a message above `size` bytes."""
+        self.setup.max_reply_bytes = size
+        for session in self.sessions():
+            session.limit_replies(size)
+
+    @contextmanager
+    def running_init(self, again: Hook) -> Generator[None]:
+        """Return the block in which a pool calls its `init`. Later sessions get `again`."""
+        with self.setup.running_init(again, self.callee):
+            yield
+
+        if self.leader_session is not None:
+            self.leader_session.forget_temporary_objects()
+
+    async def _follow_temporary_objects(self, sql: str, deadline: float | None) -> None:
+        """Ask a server that does not report it whether `sql` has left any temporary objects.
+
+        The question waits for the end of the transaction, as a rollback undoes CREATE and DROP.
+        """
+        verb = _native.statement_verb(sql)
+        self._may_lack_objects |= verb in _DEFINING
+        if not self._may_lack_objects or verb not in _DEFINING | _ENDING or self.in_transaction:
+            return
+
+        rows = await self._inspect(_TEMPORARY_OBJECTS, deadline)
+        self._may_lack_objects = rows is None
+        if rows == [] and self.session is not None:
+            self.session.forget_temporary_objects()
+
+    async def _inspect(self, sql: str, deadline: float | None) -> list[_native.Record] | None:
+        """Query the current session once; return None after an error. The caller has the lock."""
+        if self.session is None:
+            return None
+        try:
+            rows = await self.send(self.session, self.projections.all, sql, (), deadline)
+        except exceptions.Error as error:
+            self.note(error, sql)
+            return None
+        return None if rows is UNSENT else rows
+
     async def _wait_on_session(self, wait: _native.Wait) -> tuple[bool, str] | None:
         session, deadline = self.session, monotonic() + wait.reply_timeout
         if session is None or session.closed:
             return _SESSION_LOST
         try:
-            await self._drain(session, deadline)
-            answer = await self._send(session, _WAITED, "", (wait,), deadline)
+            await self.drain(session, deadline)
+            answer = await self.send(session, _WAITED, "", (wait,), deadline)
         except exceptions.Error as error:
             if monotonic() >= deadline:
                 self.terminate()  # the node is frozen, or cut off
@@ -396,7 +487,8 @@ class Executor(ShortLock):
         unsent = None
         if begin is not None:
             # A trace callback runs between the two statements, and may use the connection.
-            if control.is_read_committed and self.trace is None and self._begin_with_next(begin):
+            may_travel = control.is_read_committed and self.trace is None
+            if may_travel and short_lock.begin_with_next(self, begin):
                 unsent = begin
             else:
                 await self._run_implied(begin, deadline)
@@ -436,13 +528,13 @@ class Executor(ShortLock):
 
     async def _enforces_keys(self, deadline: float | None) -> bool:
         cell = self.projections.cell(0)
-        return bool(await self._attempt(cell, foreign_keys.ARE_ENFORCED, (), deadline))
+        return bool(await attempts.attempt(self, cell, foreign_keys.ARE_ENFORCED, (), deadline))
 
     async def _run_implied(self, sql: str, deadline: float | None) -> None:
         if self.trace is not None:
             with self.observing():
                 self.trace(sql)
-        await self._attempt(RUN, sql, (), deadline)
+        await attempts.attempt(self, RUN, sql, (), deadline)
 
     async def _logged(self, timer: QueryTimer, running: Awaitable[Any]) -> Any:
         try:
@@ -481,3 +573,97 @@ class Executor(ShortLock):
             verb = None if succeeded is None else _native.statement_verb(succeeded)
             self.fate = Fate()
             fate.state = "committed" if verb in {"commit", "release"} else "lost"
+
+    # How to wait for the lock and for a session.
+
+    @abstractmethod
+    def seconds(self, timeout: Timeout) -> float | None:
+        """Return the timeout of a statement; see also `limited`."""
+
+    @abstractmethod
+    def limited(self, deadline: float) -> AbstractContextManager[object]:
+        """Return a block whose statements all end at `deadline`."""
+
+    @abstractmethod
+    async def take_turn(self, seconds: float | None) -> Any:
+        """Lock the connection for one statement; return the argument of `give_turn`."""
+
+    @abstractmethod
+    def give_turn(self, turn: Any) -> None:
+        """Unlock the connection after one statement."""
+
+    @abstractmethod
+    async def exclusively(self, work: Callable[[], Awaitable[T]], timeout: Timeout) -> T:
+        """Run a call of several statements, between which no other caller uses the connection."""
+
+    @abstractmethod
+    async def enter_block(self, timeout: Timeout) -> object | None:
+        """Lock out other callers; returns None inside a block of this caller."""
+
+    @abstractmethod
+    def leave_block(self, block: object) -> None:
+        """Let other callers in again."""
+
+    @abstractmethod
+    async def open_by(self, deadline: float | None) -> None:
+        """Find the leader and open the database, unless there is a session."""
+
+    @abstractmethod
+    async def _send_sets(
+        self,
+        session: _native.Connection,
+        projection: _native.Projection,
+        sql: str,
+        sets: Iterable[Any],
+        deadline: float | None,
+    ) -> Any:
+        """Send a statement with each set of parameters, and return the sum of the results."""
+
+    # For tasks: cancellation.
+
+    def shielded(self) -> AbstractContextManager[object]:
+        """Return a block in which a cancelled caller can still roll back."""
+        return nullcontext()
+
+    def waits_for_abandoned_replies(self) -> bool:
+        """Return whether the next statement would have to wait in `drain`."""
+        return False
+
+    # For threads: signal handlers and interrupts.
+
+    def guard(self) -> AbstractContextManager[object]:
+        """Return a block that unlocks what a signal handler's exception has left locked in it."""
+        return _NO_GUARD
+
+    def check_outside_call(self, sql: str | None = None) -> None:
+        """Raise if the caller has interrupted a call, of which it would commit or undo a part.
+
+        `sql` is the statement that the caller wants to run, if it may end a transaction.
+        """
+
+    def check_keeps_transaction(self, sql: str) -> None:
+        """Raise if a callback's statement would commit or undo a part of the interrupted call."""
+
+    def follow_savepoints(self, sql: str) -> None:
+        """Take note of a statement that has succeeded, for `check_keeps_transaction`."""
+
+    def observing(self) -> AbstractContextManager[object]:
+        """Return the block in which query loggers and the trace callback run."""
+        return _NO_GUARD
+
+    def allowing(self, allowed: Allowed) -> AbstractContextManager[Allowed]:
+        """Return a part of a call that limits handlers and callbacks; it gives the outer limit."""
+        del allowed
+        return nullcontext("everything")
+
+    def one_call(self, deadline: float | None = None) -> AbstractContextManager[object]:
+        """Return a block whose statements end together, at `deadline` or an interrupt."""
+        del deadline
+        return nullcontext()
+
+    def start_statement(self) -> None:
+        """Take note of a statement that has got the lock."""
+
+    def was_interrupted(self) -> bool:
+        """Return whether an interrupt has ended the `limited` block of the caller."""
+        return False

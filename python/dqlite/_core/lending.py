@@ -44,7 +44,7 @@ async def connect(
     await core.open_by(deadline)
 
     # A reconnection has called `init` already.
-    if pool.note_session(member) and callbacks is not None and not core.has_reconnected:
+    if pool.note_session(member) and callbacks is not None and not core.failover.has_reconnected:
         await callbacks.call_init(core)
 
 

@@ -73,7 +73,7 @@ class Member(Generic[C]):
 
     def __init__(self, connection: C, on_leader_lost: Callable[[str], None]) -> None:
         """Start without a session."""
-        connection.on_leader_lost = on_leader_lost
+        connection.failover.on_leader_lost = on_leader_lost
         self.connection = connection
         self.expires = 0.0
         self.initialised = 0

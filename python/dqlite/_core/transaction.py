@@ -364,7 +364,7 @@ async def all_or_nothing(
         )
         try:
             # The savepoint is retried if it meets a former leader, and the executions are not.
-            with core.announcing_write():
+            with core.near.announcing_write():
                 async with block:
                     return await send()
         except BaseException as error:

@@ -20,6 +20,7 @@ from dqlite._core.cursor import ALL_ROWS
 from dqlite._core.finalizer import skipped_at_exit
 from dqlite._core.options import Options, Timeout, deadline_after
 from dqlite._core.pool_state import PoolLimits
+from dqlite._core.session.session_setup import set_up
 from dqlite._core.session.session_state import refuse_released
 from dqlite._core.transaction_control import TransactionControl
 from dqlite._core.unread_rows import UnreadRows
@@ -65,7 +66,7 @@ class Lender(SessionPool):
                 _wait_readable(dial)
                 session = dial.result()
                 try:
-                    finish(member.connection.set_up(session, monotonic() + seconds))
+                    finish(set_up(member.connection, session, monotonic() + seconds))
                 except BaseException:
                     session.terminate()
                     raise

@@ -13,6 +13,7 @@ from dqlite import _native, exceptions
 from dqlite._core import enclosing, executor
 from dqlite._core.functions import Callee
 from dqlite._core.options import Options, Timeout, deadline_after, seconds_left
+from dqlite._core.session import attempts, near_reads
 from dqlite.aio import _event_loop
 
 T = TypeVar("T")
@@ -94,7 +95,7 @@ class Executor(executor.Executor):
         """Open or close the fast path. The end of each turn does that, too."""
         # The fast path has the timeout of the options.
         has_usual_timeout = self._deadline is None and not self._is_migrating
-        self.lane.use(self.session, self._parked, has_usual_timeout and self.can_send_at_once())
+        self.lane.use(self.session, self.near.parked, has_usual_timeout and self.can_send_at_once())
 
     @contextmanager
     def limited(self, deadline: float) -> Generator[None]:
@@ -146,7 +147,7 @@ class Executor(executor.Executor):
         begun = monotonic() - self.lane.age()
         deadline = None if seconds is None else begun + seconds
         try:
-            return await self._attempt(projection, sql, args, deadline, (error, begun))
+            return await attempts.attempt(self, projection, sql, args, deadline, (error, begun))
         finally:
             self.give_turn(inside)
 
@@ -229,7 +230,7 @@ class Executor(executor.Executor):
         else:
             lane.queue(True, _Mark(act))
 
-    async def _send(
+    async def send(
         self,
         session: _native.Connection,
         projection: _native.Projection,
@@ -284,8 +285,8 @@ class Executor(executor.Executor):
 
     async def open_by(self, deadline: float | None) -> None:
         """Find the leader and open the database, unless there is a session."""
-        if not (self.is_near and self.in_transaction):
-            await self.ready(deadline)
+        if not (self.near.is_current and self.in_transaction):
+            await near_reads.ready(self, deadline)
             self.settings_changed()
 
     def close(self) -> None:
@@ -376,7 +377,7 @@ class Executor(executor.Executor):
             self.close()
             self._unlock()
 
-    def _is_inside_transaction_block(self) -> bool:
+    def is_inside_transaction_block(self) -> bool:
         return self._has_transaction_block() and self.lane.is_inside()
 
     def _has_transaction_block(self) -> bool:
@@ -413,19 +414,19 @@ class Executor(executor.Executor):
             if timer is not None:
                 timer.cancel()
 
-    def _guest(self) -> Executor:
+    def guest(self) -> Executor:
         guest = Executor(self.options.for_guest(), self.callee)
         guest._loop = self._loop
         return guest
 
-    async def _drain(self, session: _native.Connection, deadline: float | None) -> None:
+    async def drain(self, session: _native.Connection, deadline: float | None) -> None:
         """Wait until the replies of cancelled statements have arrived."""
         left = seconds_left(deadline)
         if session.draining and not await _event_loop.is_over(session.drained(), left):
             text = "the reply of a cancelled statement did not end in time"
             raise exceptions.StatementTimeoutError(text, outcome="not_sent", retry="here")
 
-    async def _dial(self, config: _native.Config, seconds: float) -> _native.Connection:
+    async def dial(self, config: _native.Config, seconds: float) -> _native.Connection:
         """Connect in a native thread, which reports the end through a descriptor."""
         loop = _event_loop.running()
         if self._loop not in {None, loop}:

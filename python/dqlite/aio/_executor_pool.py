@@ -251,7 +251,7 @@ class ExecutorPool(PoolState[Executor, Waiter]):
     async def _open(self, deadline: float | None) -> _Member:
         """Open a connection in a reserved place."""
         member = Member(Executor(self.options), self.leader_lost)
-        member.connection.on_connect = self.on_connect
+        member.connection.setup.on_connect = self.on_connect
         try:
             await lending.connect(self, member, self.hooks, deadline)
             self.check_open()

@@ -734,7 +734,7 @@ class Connection(SharedConnection[Executor]):
 
     def _like(self, checked: Options) -> Connection:
         other = Executor(checked)
-        other.on_connect = self._core.on_connect
+        other.setup.on_connect = self._core.setup.on_connect
         return Connection(other, row_factory=self._factory)
 
     def _close_others(self) -> None:
@@ -829,7 +829,7 @@ async def _connect(
 ) -> Connection:
     core = Executor(checked)
     if on_connect is not None:
-        core.on_connect = partial(call_with_connection, on_connect, row_factory)
+        core.setup.on_connect = partial(call_with_connection, on_connect, row_factory)
     await core.open()
     return Connection(core, row_factory=row_factory)
 

@@ -364,7 +364,7 @@ class Pool(SharedPool[ExecutorPool]):
 
     def _unpooled(self) -> Connection:
         core, hooks = Executor(self._lender.options), self._lender.hooks
-        core.on_connect = None if hooks is None else hooks.call_init
+        core.setup.on_connect = None if hooks is None else hooks.call_init
         return Connection(core, row_factory=self._row_factory)
 
     def _like(self, checked: Options, limits: PoolLimits) -> Pool:

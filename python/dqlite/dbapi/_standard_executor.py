@@ -79,7 +79,7 @@ class StandardExecutor(BlockingExecutor):
     progress: ProgressHandler | None = None
 
     def can_send_at_once(self, *, calls_loggers: bool = False) -> bool:
-        """Return False if there is a progress handler, which only `_send` calls."""
+        """Return False if there is a progress handler, which only `send` calls."""
         return self.progress is None and super().can_send_at_once(calls_loggers=calls_loggers)
 
     def replace_pragma(self, error: exceptions.Error, sql: str) -> str | None:
@@ -95,14 +95,14 @@ class StandardExecutor(BlockingExecutor):
         try:
             if progress is not None and progress.has_interrupted:  # just as the last wait ended
                 self.interrupt()
-                self._check_interrupt(None)
+                self.check_interrupt(None)
             with nullcontext() if progress is None else progress.watching(self.interrupt):
                 super().read_on(session, stream)
         except exceptions.StatementTimeoutError:
             leave(stream, session)  # the next statement would buffer the rest
             raise
 
-    async def _send(
+    async def send(
         self,
         session: _native.Connection,
         projection: _native.Projection,
@@ -111,7 +111,7 @@ class StandardExecutor(BlockingExecutor):
         **options: Any,
     ) -> Any:
         with self._watching(sql):
-            return await super()._send(session, projection, sql, *args, **options)
+            return await super().send(session, projection, sql, *args, **options)
 
     async def _send_sets(
         self,

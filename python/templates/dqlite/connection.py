@@ -24,7 +24,7 @@ from dqlite._core.coordination.companions import Companions
 from dqlite._core.coordination.lease import LeaseCore
 from dqlite._core.coordination.queue import QueueCore
 from dqlite._core.cursor import BatchResult
-from dqlite._core.executor import PING, RUN
+from dqlite._core.executor import PING, RUN, Allowed
 from dqlite._core.finalizer import skipped_at_exit
 from dqlite._core.options import (
     BYTES_MAX,
@@ -39,7 +39,6 @@ from dqlite._core.options import (
 )
 from dqlite._core.script import run_script
 from dqlite._core.session.session_state import refuse_released
-from dqlite._core.session.waiting import Allowed
 from dqlite._core.transaction import Mode, begin, send_unsent_begin
 from dqlite._core.transaction_control import SessionMode, TransactionControl
 from dqlite._core.transaction_retry import UNSET
@@ -175,7 +174,7 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
     @on_connect.setter
     def on_connect(self, callback: Callable[[Any], object] | None) -> None:
         self._on_connect = callback
-        self._core.on_connect = None if callback is None else partial(self._greet, callback)
+        self._core.setup.on_connect = None if callback is None else partial(self._greet, callback)
 
     @sync_only
     @property
@@ -1177,7 +1176,7 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
     def _like(self, checked: Options) -> Connection:
         if ASYNC:
             other = Executor(checked)
-            other.on_connect = self._core.on_connect
+            other.setup.on_connect = self._core.setup.on_connect
             return Connection(other, row_factory=self._factory)
         else:
             other = Connection(checked, copy(self._control))
@@ -1306,7 +1305,7 @@ async def _connect(
 ) -> Connection:
     core = Executor(checked)
     if on_connect is not None:
-        core.on_connect = partial(call_with_connection, on_connect, row_factory)
+        core.setup.on_connect = partial(call_with_connection, on_connect, row_factory)
     await core.open()
     return Connection(core, row_factory=row_factory)
 

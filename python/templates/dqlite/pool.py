@@ -574,7 +574,7 @@ class Pool(SharedPool[ExecutorPool if ASYNC else Lender]):
     def _unpooled(self) -> Connection:
         if ASYNC:
             core, hooks = Executor(self._lender.options), self._lender.hooks
-            core.on_connect = None if hooks is None else hooks.call_init
+            core.setup.on_connect = None if hooks is None else hooks.call_init
             return Connection(core, row_factory=self._row_factory)
         else:
             settings = self._lender.settings

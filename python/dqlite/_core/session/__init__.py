@@ -1,1 +1,1 @@
-"""The session of an executor: its state, its set-up, and the attempts to run a statement on it."""
+"""The session of an executor: its state, and the steps that run a statement on it."""

@@ -7,9 +7,9 @@ from typing import Any, Final, TypeAlias
 
 from dqlite import _native, exceptions
 from dqlite._core.options import deadline_after, seconds_left
-from dqlite._core.session.session_setup import SessionSetup, lost_in_set_up
-from dqlite._core.session.session_state import applying_settings
-from dqlite._core.session.waiting import RUN, UNSENT
+from dqlite._core.session import session_setup
+from dqlite._core.session.session_setup import lost_in_set_up
+from dqlite._core.session.session_state import RUN, UNSENT, SessionState, applying_settings
 
 Setback: TypeAlias = tuple[str, int, str, str, str]
 """An error: ``"failure"``, ``"loss"`` or ``"other"``; its code, message, outcome and advice."""
@@ -81,130 +81,140 @@ class Search:
         return error
 
 
-class Failover(SessionSetup):
-    """Gives an executor a session that can run a statement: the current one, or a new one."""
+async def ready(core: SessionState, deadline: float | None) -> _native.Connection:
+    """Return a session that can run a statement, or raise."""
+    core.check()
+    core.has_failed_commit = False
 
-    async def ready(self, deadline: float | None) -> _native.Connection:
-        """Return a session that can run a statement, or raise."""
-        self.check()
-        self._has_failed_commit = False
+    while True:
+        if core.session is not None:
+            await core.drain(core.session, deadline)
+        if core.session is None or core.session.closed:
+            await _reconnect(core, deadline)
+        core.failover.report_lost_objects(core.decider)
 
-        while True:
-            if self.session is not None:
-                await self._drain(self.session, deadline)
-            if self.session is None or self.session.closed:
-                await self._reconnect(deadline)
-            self.report_lost_objects()
+        session = core.session
+        assert session is not None  # noqa: S101 - it was adopted
+        if not core.has_new_busy_timeout or await _send_busy_timeout(core, session, deadline):
+            return session
 
-            session = self.session
-            assert session is not None  # noqa: S101 - it was adopted
-            if not self._has_new_busy_timeout or await self._send_busy_timeout(session, deadline):
-                return session
 
-    def _decide(self, call: _native.Call, error: exceptions.Error, sql: str) -> Step:
-        """Return the step after the failure of a statement on the current session."""
-        return self.decider.request_failed(
-            call,
-            self.session,
-            sql,
-            _setback(error),
-            is_broken=self.broken,
-            reconnect=self.options.reconnect,
-        )
+def decide(core: SessionState, call: _native.Call, error: exceptions.Error, sql: str) -> Step:
+    """Return the step after the failure of a statement on the current session."""
+    return core.decider.request_failed(
+        call,
+        core.session,
+        sql,
+        _setback(error),
+        is_broken=core.broken,
+        reconnect=core.options.reconnect,
+    )
 
-    async def _reconnect(self, deadline: float | None) -> None:
-        """Open the first session, or replace a closed one."""
-        self.check()  # the session may have ended during the wait for abandoned replies
-        search = Search(_native.Call(seconds_left(deadline), 0.0), deadline)
-        step = self.decider.request_failed(
-            search.call, self.session, None, _CLOSED, is_broken=False, reconnect=True
-        )
 
-        step = await self._search(search, step)
-        if step[0] != "send":
-            raise self._must_roll_back() if search.last is None else search.error(step)
+async def _reconnect(core: SessionState, deadline: float | None) -> None:
+    """Open the first session, or replace a closed one."""
+    core.check()  # the session may have ended during the wait for abandoned replies
+    search = Search(_native.Call(seconds_left(deadline), 0.0), deadline)
+    step = core.decider.request_failed(
+        search.call, core.session, None, _CLOSED, is_broken=False, reconnect=True
+    )
 
-    async def _search(self, search: Search, step: Step) -> Step:
-        """Take the steps that concern a new session, and return the one that follows them."""
-        had_transaction = self.in_transaction
-        try:
-            while step[0] in _NEW_SESSION_STEPS:
-                try:
-                    await self._take_step(search, step)
-                except exceptions.Error as error:
-                    search.last = error
-                    step = self.decider.step_failed(search.call, search.setback_of(step, error))
-                else:
-                    step = self.decider.step_succeeded(search.call)
-        except BaseException:
-            if search.in_doubt is not None:
-                self.abandoned(search.sql)
-            elif had_transaction:
-                # A cancelled BEGIN counts as the end of a transaction, but this one is ours.
-                self.mark(broken=True)
-            raise
-        finally:
-            search.close()
-        return step
+    step = await take_steps(core, search, step)
+    if step[0] != "send":
+        raise core.must_roll_back() if search.last is None else search.error(step)
 
-    async def _take_step(self, search: Search, step: Step) -> None:
-        name, argument = step
-        if name == "open":
-            await self._open_next(search, argument)
-            return
 
-        new = search.new
-        assert new is not None  # noqa: S101 - "open" has succeeded
-        if name == "begin_again":
-            barrier = self.options.consistency == "linearizable"
-            with applying_settings():
-                await self._send_first(new, argument, search.deadline, barrier=barrier)
-        elif name == "carry":
-            if not new.carry(argument):
-                raise lost_in_set_up(new)
-        elif name == "ask":
-            await self._ask(search, new, argument)
-        else:
-            # A connection that was closed meanwhile still gets the reply to its write.
-            search.new = None
-            self.adopt(new)
-            if self.closed:
-                new.terminate()
-
-    async def _open_next(self, search: Search, pause: float) -> None:
+async def take_steps(core: SessionState, search: Search, step: Step) -> Step:
+    """Take the steps that concern a new session, and return the one that follows them."""
+    had_transaction = core.in_transaction
+    try:
+        while step[0] in _NEW_SESSION_STEPS:
+            try:
+                await _take_step(core, search, step)
+            except exceptions.Error as error:
+                search.last = error
+                step = core.decider.step_failed(search.call, search.setback_of(step, error))
+            else:
+                step = core.decider.step_succeeded(search.call)
+    except BaseException:
+        if search.in_doubt is not None:
+            core.abandoned(search.sql)
+        elif had_transaction:
+            # A cancelled BEGIN counts as the end of a transaction, but this one is ours.
+            core.mark(broken=True)
+        raise
+    finally:
         search.close()
-        search.last = None
-        if self.session is not None:
-            self.session.terminate()
+    return step
 
-        if pause:
-            await self.sleep(pause)
-        if search.first is not None:
-            self._check_interrupt(search.first)
-        if self.closed:
-            self.check()
 
-        search.new = await self._dial(self.options.config, self._connect_seconds(search.deadline))
-        await self.set_up(search.new, search.deadline, search.in_doubt)
+async def _take_step(core: SessionState, search: Search, step: Step) -> None:
+    name, argument = step
+    if name == "open":
+        await _open_next(core, search, argument)
+        return
 
-    async def _ask(self, search: Search, new: _native.Connection, doubt: _native.Doubt) -> None:
-        deadline = search.deadline or deadline_after(self.options.config.connect_timeout)
-        search.reply = await self._send(new, search.projection, search.sql, (doubt,), deadline)
-        if search.reply is UNSENT:
+    new = search.new
+    assert new is not None  # noqa: S101 - "open" has succeeded
+    if name == "begin_again":
+        barrier = core.options.consistency == "linearizable"
+        with applying_settings():
+            await session_setup.send_first(core, new, argument, search.deadline, barrier=barrier)
+    elif name == "carry":
+        if not new.carry(argument):
             raise lost_in_set_up(new)
+    elif name == "ask":
+        await _ask(core, search, new, argument)
+    else:
+        # A connection that was closed meanwhile still gets the reply to its write.
+        search.new = None
+        core.adopt(new)
+        if core.closed:
+            new.terminate()
 
-    async def _send_busy_timeout(self, session: _native.Connection, deadline: float | None) -> bool:
-        """Return False if the session was lost. The next one gets the timeout with its options."""
-        self._has_new_busy_timeout = False
-        try:
-            await self._send(session, RUN, self.options.busy_timeout_setting(), (), deadline)
-        except exceptions.Error as error:
-            if session.closed and _setback(error)[0] != "other":
-                return False
-            # A local session refuses all settings, and so may the client's authorizer.
-            if error.sqlite_errorname not in {"SQLITE_READONLY", "SQLITE_AUTH"}:
-                raise
-        return True
+
+async def _open_next(core: SessionState, search: Search, pause: float) -> None:
+    search.close()
+    search.last = None
+    if core.session is not None:
+        core.session.terminate()
+
+    if pause:
+        await core.sleep(pause)
+    if search.first is not None:
+        core.check_interrupt(search.first)
+    if core.closed:
+        core.check()
+
+    search.new = await core.dial(
+        core.options.config, session_setup.connect_seconds(core, search.deadline)
+    )
+    await session_setup.set_up(core, search.new, search.deadline, search.in_doubt)
+
+
+async def _ask(
+    core: SessionState, search: Search, new: _native.Connection, doubt: _native.Doubt
+) -> None:
+    deadline = search.deadline or deadline_after(core.options.config.connect_timeout)
+    search.reply = await core.send(new, search.projection, search.sql, (doubt,), deadline)
+    if search.reply is UNSENT:
+        raise lost_in_set_up(new)
+
+
+async def _send_busy_timeout(
+    core: SessionState, session: _native.Connection, deadline: float | None
+) -> bool:
+    """Return False if the session was lost. The next one gets the timeout with its options."""
+    core.has_new_busy_timeout = False
+    try:
+        await core.send(session, RUN, core.options.busy_timeout_setting(), (), deadline)
+    except exceptions.Error as error:
+        if session.closed and _setback(error)[0] != "other":
+            return False
+        # A local session refuses all settings, and so may the client's authorizer.
+        if error.sqlite_errorname not in {"SQLITE_READONLY", "SQLITE_AUTH"}:
+            raise
+    return True
 
 
 def _setback(error: exceptions.Error) -> Setback:

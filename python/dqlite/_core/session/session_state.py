@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator
 from copy import copy
 from typing import Any, Final, NoReturn
@@ -12,7 +13,14 @@ from dqlite._core.consistency import Consistency, ReadLevel, can_switch
 from dqlite._core.cursor import Shape
 from dqlite._core.functions import Callee, FunctionKind
 from dqlite._core.options import Options, Types
+from dqlite._core.session.parts import Failover, NearSession, Setup
 from dqlite._exception_bridge import reclassify
+
+RUN: Final = _native.Projection("result")
+"""The result shape for statements whose rows are not used."""
+
+UNSENT: Final = object()
+"""The result of `SessionState.send` if the session could not take the statement."""
 
 
 @contextlib.contextmanager
@@ -76,8 +84,8 @@ _REPEATED: Final = "_is_repeated_by_commit"
 """A private attribute of an error, which survives a copy."""
 
 
-class SessionState:
-    """Session, transaction and retries of one connection.
+class SessionState(ABC):
+    """The base of `Executor`: the session, the transaction, and the parts with their own state.
 
     A transaction is *broken* if it can only be rolled back: its session is lost, or a statement in
     it failed or was cancelled.
@@ -91,36 +99,23 @@ class SessionState:
         self.projections = Projections(options.types)
         self.session: _native.Connection | None = None
         self.session_number = 0
-        self.has_reconnected = False
-        """Whether the session has replaced a lost one, and has inherited from it."""
+        self.near = NearSession(options.consistency)
+        self.setup = Setup()
+        self.failover = Failover()
         self.server_version: tuple[int, ...] | None = None
         """The SQLite version of the server, once this session has asked for it."""
         self.closed = False
         self._is_broken = False
-        self._first_error: exceptions.Error | None = None
+        self.first_error: exceptions.Error | None = None
         """The error that has broken the transaction. A cancelled statement has none."""
-        self._has_new_busy_timeout = False
+        self.has_new_busy_timeout = False
         self._is_migrating = False
-        self._has_failed_commit = False
+        self.has_failed_commit = False
         """Whether the last statement was a COMMIT whose failure has ended the transaction."""
-        self._former_address: str | None = None
-        """The node of the session before this one."""
-        self._is_pinging = False
-        self.on_leader_lost: Callable[[str], None] | None = None
-        self.is_near = False
-        """Whether `session` is the one with the near node; see `near_reads`."""
-        self.is_routed = options.consistency == "fresh"
-        """Whether the next statement may run on the near node, or must leave it."""
-        self.begins_near = True
-        """Whether a transaction may begin on the near node."""
-        self._parked: _native.Connection | None = None
-        """The other one of the two sessions."""
+        self.is_managed = False
+        """Whether a framework has blocks of its own around the transactions."""
         self.statement_checks: list[Callable[[str], None]] = []
         """They get each statement once it has a session, and may refuse it."""
-        self._is_moving = False
-        """Whether a transaction is on its way from the near node to the leader."""
-        self._announced_writes = 0
-        """The number of open `announcing_write` blocks."""
 
     @property
     def address(self) -> str | None:
@@ -131,11 +126,11 @@ class SessionState:
     @property
     def leader_session(self) -> _native.Connection | None:
         """The session with the leader, parked or not."""
-        return self._parked if self.is_near else self.session
+        return self.near.parked if self.near.is_current else self.session
 
     def sessions(self) -> list[_native.Connection]:
         """Return the current session and the parked one, as far as they exist."""
-        return [session for session in (self.session, self._parked) if session is not None]
+        return [session for session in (self.session, self.near.parked) if session is not None]
 
     @property
     def timeout(self) -> float | None:
@@ -179,7 +174,7 @@ class SessionState:
     def in_transaction(self) -> bool:
         """Whether a transaction is open, according to the server's last response."""
         session = self.session
-        if self._is_broken or self._is_moving:
+        if self._is_broken or self.near.is_moving:
             return True
         if session is None or session.closed:
             return self._has_lost_transaction()
@@ -204,40 +199,31 @@ class SessionState:
 
     def adopt(self, session: _native.Connection) -> None:
         """Use a new session."""
-        self.has_reconnected = self.session is not None
-        self._former_address = None if self.session is None else self.session.address
+        self.failover.note_replacement(self.session)
         self.decider.switch_sessions()
         self.session = session
         self.session_number += 1
         self.server_version = None
-        self._first_error = None
-        self._update_routing()
+        self.first_error = None
+        self.update_routing()
 
     def swap_sessions(self) -> None:
         """Park the current session, and go on with the other one."""
         self.decider.switch_sessions()
-        self.session, self._parked = self._parked, self.session
-        self.is_near = not self.is_near
-        self._update_routing()
+        self.session, self.near.parked = self.near.parked, self.session
+        self.near.is_current = not self.near.is_current
+        self.update_routing()
 
     def park_near(self) -> None:
         """Park the current session if it is the near one. It must have no transaction."""
-        if self.is_near:
+        if self.near.is_current:
             self.swap_sessions()
 
-    def _update_routing(self) -> None:
-        is_fresh = self.options.consistency == "fresh"
-        self.is_routed = self.is_near or (is_fresh and not self.options.config.is_beside_leader)
+    def update_routing(self) -> None:
+        """Decide whether later statements need a route."""
+        near, is_fresh = self.near, self.options.consistency == "fresh"
+        near.is_routed = near.is_current or (is_fresh and not self.options.config.is_beside_leader)
         self.settings_changed()
-
-    @contextlib.contextmanager
-    def announcing_write(self) -> Generator[None]:
-        """Let a SAVEPOINT in this block move a transaction of the near node to the leader."""
-        self._announced_writes += 1
-        try:
-            yield
-        finally:
-            self._announced_writes -= 1
 
     @contextlib.contextmanager
     def read_scope(self) -> Generator[None]:
@@ -256,7 +242,7 @@ class SessionState:
         """Spare a borrower what the last one has left, if the session ends before its first use."""
         self.decider.begin_loan(self.leader_session)
 
-    def settings_changed(self) -> None:
+    def settings_changed(self) -> None:  # noqa: B027 - only tasks need it
         """Take note of a change outside a statement that can close the fast path of tasks."""
 
     def use_text_factory(self, factory: Callable[[bytes], Any]) -> None:
@@ -286,12 +272,12 @@ class SessionState:
     def set_consistency(self, level: Consistency) -> None:
         """Change the level of later statements."""
         self.options = self.options._replace(consistency=level)
-        self._update_routing()
+        self.update_routing()
 
     def set_busy_timeout(self, seconds: float) -> None:
         """Change the wait for the write lock. The node is told before the next statement."""
         self.options = self.options._replace(busy_timeout=seconds, sends_busy_timeout=True)
-        self._has_new_busy_timeout = True
+        self.has_new_busy_timeout = True
 
     def set_migrating(self, *, migrating: bool) -> None:
         """Suspend the default timeout for a migration, whose time grows with the data."""
@@ -303,8 +289,8 @@ class SessionState:
             text = "connection is closed"
             raise exceptions.ClosedError(text)
         if self.broken:
-            raise self._must_roll_back() from self._first_error
-        if self._is_lost() and not self.options.reconnect and not self.is_near:
+            raise self.must_roll_back() from self.first_error
+        if self._is_lost() and not self.options.reconnect and not self.near.is_current:
             said = None if self.session is None else self.session.close_reason
             text = f"the session is lost and reconnect is off{f' ({said})' if said else ''}"
             raise exceptions.ConnectionFailedError(text, stage="closed")
@@ -315,10 +301,10 @@ class SessionState:
         The caller may never have seen that error, because a library has caught it. The result is
         always an OperationalError as well, which is the class that callers expect of a commit.
         """
-        if self._first_error is None:
-            return self._must_roll_back()
+        if self.first_error is None:
+            return self.must_roll_back()
 
-        error = reclassify(copy(self._first_error), exceptions.OperationalError)
+        error = reclassify(copy(self.first_error), exceptions.OperationalError)
         if isinstance(error, exceptions.AmbiguousCommitError):
             return error  # an earlier COMMIT was sent, and its outcome stays unknown
 
@@ -332,7 +318,8 @@ class SessionState:
             error.retry = "transaction"
         return error
 
-    def _must_roll_back(self) -> exceptions.OperationalError:
+    def must_roll_back(self) -> exceptions.OperationalError:
+        """Return the error of a statement in the broken transaction."""
         if (killed := self._kill_error()) is not None:
             return killed
 
@@ -342,9 +329,9 @@ class SessionState:
             reason = "a statement in it failed or was cancelled"
         if self.session is not None and (said := self.session.close_reason):
             reason += f" ({said})"
-        elif self._first_error is not None:
+        elif self.first_error is not None:
             # Libraries clean up after an error, and then raise this one instead of the first.
-            reason += f" ({self._first_error.message})"
+            reason += f" ({self.first_error.message})"
 
         text = f"the transaction must be rolled back: {reason}"
         return exceptions.OperationalError(text, outcome="not_sent", retry="transaction")
@@ -358,28 +345,12 @@ class SessionState:
 
     def check_end(self, sql: str) -> None:
         """Raise if a failed COMMIT is repeated: a loop that retries it must not see a success."""
-        if self._has_failed_commit and sql == "COMMIT":
+        if self.has_failed_commit and sql == "COMMIT":
             text = "the failed commit has ended the transaction, and cannot be repeated"
             raise exceptions.OperationalError(text, outcome="not_sent", retry="no")
-        if self._has_failed_commit:
-            self._has_failed_commit = False
+        if self.has_failed_commit:
+            self.has_failed_commit = False
             self.mark(broken=False)
-
-    def report_lost_objects(self) -> None:
-        """Raise once if a lost session had any: their names could now mean other tables."""
-        # A ping drops its errors, so the program's next statement would run without a report.
-        if not self.decider.has_lost_objects or self._is_pinging:
-            return
-
-        statements = "; ".join(sql.rstrip(";") for sql in self.decider.take_lost_objects())
-        text = (
-            f"the session with {self._former_address} was lost, with its temporary objects and "
-            f"attached databases ({statements}); create those that are missing, and fill them "
-            "again. This statement had no effect, and the next one runs on a new session"
-        )
-        raise exceptions.ConnectionFailedError(
-            text, address=self._former_address, stage="closed", retry="no"
-        )
 
     def forget_lost_session(self) -> None:
         """Let the next session inherit nothing, as that of a new connection."""
@@ -397,8 +368,8 @@ class SessionState:
         return session is not None and not (
             session.closed
             or self._is_broken
-            or self._has_new_busy_timeout
-            or self._has_failed_commit
+            or self.has_new_busy_timeout
+            or self.has_failed_commit
             or self.decider.has_lost_objects
         )
 
@@ -407,7 +378,7 @@ class SessionState:
         if self.session is None:
             return
         if _native.statement_kind(sql) in {"begin", "commit", "rollback"}:
-            self._has_failed_commit = _native.statement_verb(sql) == "commit"
+            self.has_failed_commit = _native.statement_verb(sql) == "commit"
             self.terminate()  # the server may hold the write lock for it
         elif self.in_transaction:
             self.mark(broken=True)
@@ -421,7 +392,7 @@ class SessionState:
 
     def abort_transaction(self) -> None:
         """End the transaction without a wait, also in the middle of another task's call."""
-        self._is_moving = False
+        self.near.is_moving = False
         self.terminate()
 
     def close(self) -> None:
@@ -437,7 +408,7 @@ class SessionState:
         """Set whether the open transaction can only be rolled back."""
         self._is_broken = broken
         if not broken:
-            self._first_error = None
+            self.first_error = None
         session = self.session
         if not broken and session is not None and session.closed:
             self.decider.end_transaction()
@@ -447,7 +418,7 @@ class SessionState:
         self.callee.add_cause(error)
         if isinstance(error, exceptions.StatementTimeoutError):
             self.abandoned(sql)
-            self._keep_if_first(error)
+            self.keep_if_first(error)
         elif self.session is not None:
             self.judge(self.session, error)
 
@@ -467,28 +438,71 @@ class SessionState:
 
     def judge(self, session: _native.Connection, error: exceptions.Error) -> None:
         """Update the state after an error of a session."""
-        self._report_lost_leader()
+        self.report_lost_leader()
         if session.in_transaction and session.doubtful and not session.closed:
             self.mark(broken=True)
         # The statements of other tasks only see that the session was closed.
         if self._kill_error() is not None:
             error.retry = "no"
-        self._keep_if_first(error)
+        self.keep_if_first(error)
 
-    def _report_lost_leader(self) -> None:
+    def report_lost_leader(self) -> None:
         """Tell the pool if the current session was with the leader, and has ended."""
         session = self.session
-        if session is None or self.on_leader_lost is None or self.is_near:
+        if session is None or self.failover.on_leader_lost is None or self.near.is_current:
             return
         if session.closed:
-            self.on_leader_lost(session.address)
+            self.failover.on_leader_lost(session.address)
 
-    def _keep_if_first(self, error: exceptions.Error) -> None:
+    def keep_if_first(self, error: exceptions.Error) -> None:
         """Keep the error that has broken the transaction, for `commit_error`."""
         was_sent = error.outcome is not exceptions.Outcome.NOT_SENT
-        if was_sent and self.broken and self._first_error is None:
+        if was_sent and self.broken and self.first_error is None:
             # A copy has no traceback, whose frames would keep the connection from being collected.
-            self._first_error = copy(error)
+            self.first_error = copy(error)
+
+    # What the subclasses for threads and for tasks supply or extend.
+
+    @abstractmethod
+    async def sleep(self, seconds: float) -> None:
+        """Wait before a retry."""
+
+    @abstractmethod
+    async def dial(self, config: _native.Config, seconds: float) -> _native.Connection:
+        """Find the node for this configuration, and open the database."""
+
+    @abstractmethod
+    async def send(
+        self,
+        session: _native.Connection,
+        projection: _native.Projection,
+        sql: str,
+        args: tuple[Any, ...],
+        deadline: float | None,
+        *,
+        barrier: bool = False,
+    ) -> Any:
+        """Send a statement once; return its result or `UNSENT`."""
+
+    @abstractmethod
+    def is_inside_transaction_block(self) -> bool:
+        """Return whether the caller is inside a transaction block."""
+
+    async def drain(self, session: _native.Connection, deadline: float | None) -> None:  # noqa: B027
+        """Wait until the responses to abandoned statements have arrived, unless `send` does."""
+
+    def check_interrupt(self, error: exceptions.Error) -> None:  # noqa: B027
+        """Raise if an interrupt forbids a retry after `error`."""
+
+    def guest(self) -> SessionState:
+        """Return an executor for `on_connect`."""
+        return type(self)(self.options.for_guest(), self.callee)
+
+    def run_statement_checks(self, sql: str) -> None:
+        """Let each of `statement_checks` refuse a statement."""
+        # Another caller of a shared connection may add or remove its check meanwhile.
+        for check in tuple(self.statement_checks):
+            check(sql)
 
 
 def is_repeated_by_commit(error: exceptions.Error) -> bool:

@@ -35,7 +35,7 @@ def present_server() -> Literal["wsgi", "asgi"] | None:
 def follow_request(core: Executor) -> None:
     """Let the transactions of a connection begin on the near node only during a request."""
     # The move to the leader can be a conflict, and most blocks of a command or a task write.
-    core.begins_near = _thread.has_request
+    core.near.may_begin = _thread.has_request
 
 
 def _follow(*, has_request: bool) -> None:
