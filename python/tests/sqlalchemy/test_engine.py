@@ -216,8 +216,6 @@ def test_invalid_url_names_the_option(address: str, message: str) -> None:
         ("5s", 5),
         ("250ms", 0.25),
         ("2m", 120),
-        ("1_000+ms", 1),
-        ("1e30s", 1e30),
         ("0", 0),
         ("none", None),
     ],
@@ -227,9 +225,10 @@ def test_duration_in_a_url_is_read_as_by_the_client(text: str, seconds: float | 
     assert options["statement_timeout"] == seconds
 
 
-def test_duration_of_two_numbers_is_refused() -> None:
+@pytest.mark.parametrize("text", ["1+2s", "1_000+ms", "infs", "1e30s"])
+def test_duration_that_the_client_refuses_is_refused(text: str) -> None:
     with pytest.raises(sa.exc.ArgumentError, match="statement_timeout"):
-        target_of(sa.make_url("dqlite://h/db?statement_timeout=1+2s"))
+        target_of(sa.make_url(f"dqlite://h/db?statement_timeout={text}"))
 
 
 def test_unreachable_host_raises_operational_error(addresses: Any) -> None:
