@@ -488,7 +488,9 @@ class SessionState(ABC):
     def is_inside_transaction_block(self) -> bool:
         """Return whether the caller is inside a transaction block."""
 
-    async def drain(self, session: _native.Connection, deadline: float | None) -> None:  # noqa: B027
+    async def drain(  # noqa: B027
+        self, session: _native.Connection, deadline: float | None
+    ) -> None:
         """Wait until the responses to abandoned statements have arrived, unless `send` does."""
 
     def check_interrupt(self, error: exceptions.Error) -> None:  # noqa: B027
