@@ -9,20 +9,23 @@ from types import TracebackType
 from typing import Any, NamedTuple
 
 from dqlite import _native, exceptions
-from dqlite._backup.database_files import fetch
-from dqlite._connect_options import (
-    TLS,
-    Host,
-    Secret,
-    Security,
-    Target,
-    chosen_security,
-    security,
-)
-from dqlite._connect_options import hosts as hosts_of
+from dqlite._connect_options import TLS
 from dqlite._core import after_fork
+from dqlite._core.backup.database_files import fetch
+from dqlite._core.options import Host, Secret, Security, Target, chosen_security, security
+from dqlite._core.options import hosts as hosts_of
 from dqlite._core.transaction_retry import token_finding
 from dqlite.connection import Connection, connect
+
+__all__ = [
+    "Client",
+    "DatabaseInfo",
+    "LeaderAddress",
+    "NodeInfo",
+    "NodeMetadata",
+    "Role",
+    "SessionInfo",
+]
 
 
 class Role(enum.IntEnum):
@@ -297,8 +300,8 @@ class Client:
                     raise
                 return 0
 
-    def cancellable(self, given_up: Callable[[], bool]) -> Client:
-        """Return a copy whose calls end when `given_up` returns True. For `dqlite.aio.Client`."""
+    def _cancellable(self, given_up: Callable[[], bool]) -> Client:
+        """Return a copy whose calls end when `given_up` returns True."""
         client = copy.copy(self)
         admin = _native.Admin(self._config, self._timeout, given_up)
         client._admin = admin  # noqa: SLF001 - its own class

@@ -1,3 +1,5 @@
+# ruff: noqa: SLF001
+# pyright: reportPrivateUsage=false
 """`Node`: a dqlite node that runs as a supervised child process."""
 
 from __future__ import annotations
@@ -15,22 +17,24 @@ from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal
 
-from dqlite import _native, _platform, exceptions
+from dqlite import _native, exceptions
+from dqlite._core import platform
 from dqlite._core.finalizer import skipped_at_exit
+from dqlite._core.transaction import Mode, begin
 from dqlite._node import uvicorn_exit
 from dqlite._node.event_thread import EventThread, LogThread, end_all_threads
+from dqlite._node.options import NodeOptions, options_json, own_tls, present
 from dqlite._node.properties import NodeProperties
-from dqlite._node_options import NodeOptions, own_tls, present
-from dqlite._node_types import Engine as Engine  # noqa: PLC0414 - the type of `Node.engine`
-from dqlite._node_types import Stopped, options_json
+from dqlite._node_types import Engine, Stopped
 from dqlite._sql.parameters import Params, arguments
 from dqlite.connection import Connection, connect
-from dqlite.transaction import Mode, begin
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
-EXECUTABLE: Final = _platform.EXECUTABLE
+__all__ = ["Engine", "Node", "Stopped"]
+
+EXECUTABLE: Final = platform.EXECUTABLE
 """The executable in this package."""
 
 START_TIMEOUT_S: Final = 30.0
@@ -44,9 +48,6 @@ PROMOTION_TIMEOUT_S: Final = 3.0
 PROMOTION_PAUSE_S: Final = 0.02
 VOTERS: Final = 3
 """The number of voters with which a cluster survives the loss of a node."""
-
-TOLD_TIMEOUT_S: Final = EVENTS_TIMEOUT_S
-"""The former name of `EVENTS_TIMEOUT_S`."""
 
 _DICTS: Final = _native.Projection("all", "dict")
 _running: Final[weakref.WeakSet[Node]] = weakref.WeakSet()
@@ -305,7 +306,7 @@ class Node(NodeProperties):
     def query(self, sql: str, params: Params | Any = ()) -> list[dict[str, Any]]:
         """Run a statement in the current database; return its rows as dicts."""
         with self._lock, self._unless_stopped():
-            rows: list[dict[str, Any]] = self._database().perform(
+            rows: list[dict[str, Any]] = self._database()._perform(
                 _DICTS, sql, arguments(params, ())
             )
             return rows
@@ -468,7 +469,7 @@ def _stop_all() -> None:
     """Stop all running nodes in parallel when the interpreter exits."""
     running = list(_running)
     for node in running:
-        node._close_databases()  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+        node._close_databases()
     _native.stop_nodes([node.native for node in running], EXIT_TIMEOUT_S)
 
     # The interpreter would end these daemon threads before their last lines and events.
@@ -482,4 +483,4 @@ def _release_parent_nodes() -> None:
     _running.clear()
 
 
-_platform.call_after_fork(_release_parent_nodes)
+platform.call_after_fork(_release_parent_nodes)

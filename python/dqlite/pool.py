@@ -1,4 +1,6 @@
 # Generated from python/templates/dqlite/pool.py by tools/generate-python. Do not edit.
+# ruff: noqa: SLF001
+# pyright: reportPrivateUsage=false
 """`ConnectionPool`: connections that stay open and are shared."""
 
 from __future__ import annotations
@@ -15,23 +17,24 @@ from time import monotonic
 from types import EllipsisType, TracebackType
 from typing import Any, TypeVar, cast
 
-from dqlite import _compat, _native, exceptions
+from dqlite import _native, exceptions
 from dqlite._blocking.executor import BlockingExecutor, finish
-from dqlite._blocking.pooled_connection import Hook, Lender, LendingSettings, PooledConnection
-from dqlite._connect_options import TLS, Options, Secret, Target, Timeout, Types, options_among
+from dqlite._connect_options import TLS
 from dqlite._core import enclosing
 from dqlite._core.consistency import Consistency, ReadLevel
 from dqlite._core.coordination.companions import Companions
 from dqlite._core.coordination.lease import LeaseCore
 from dqlite._core.coordination.queue import QueueCore
 from dqlite._core.finalizer import skipped_at_exit
+from dqlite._core.options import Options, Secret, Target, Timeout, Types, options_among
 from dqlite._core.pool import SharedPool
 from dqlite._core.pool_state import MIN_TIMEOUT_S, PoolLimits, shorter
 from dqlite._core.transaction import Mode
 from dqlite._core.transaction_control import TransactionControl
 from dqlite._core.transaction_retry import UNSET
-from dqlite._sql.parameters import Params
-from dqlite._statement_batch import Statement, StatementResult
+from dqlite._pool.pooled_connection import Hook, Lender, LendingSettings, PooledConnection
+from dqlite._sql.parameters import Params, Statement
+from dqlite._statement_batch import StatementResult
 from dqlite.changes import ChangeFeed
 from dqlite.connection import Connection
 from dqlite.cursor import Cursor
@@ -39,6 +42,8 @@ from dqlite.leases import Lease
 from dqlite.queues import Queue
 from dqlite.rows import RowFactory, record_row
 from dqlite.watch import Watch
+
+__all__ = ["ConnectionPool"]
 
 T = TypeVar("T")
 
@@ -141,12 +146,10 @@ class ConnectionPool(SharedPool[Lender]):
 
     def release(self, connection: Connection) -> None:
         """Return a borrowed connection; an open transaction in it is rolled back."""
-        if not isinstance(connection, PooledConnection) or not connection.belongs_to(self._lender):
+        if not isinstance(connection, PooledConnection) or not connection._belongs_to(self._lender):
             text = "this connection is not one of this pool"
             raise exceptions.InterfaceError(text)
         connection.release()
-
-    take_back = _compat.take_back
 
     def fetch(self, sql: str, *args: Any, timeout: Timeout = ...) -> list[Any]:
         """Call `Connection.fetch` on a connection of the pool."""
@@ -178,7 +181,7 @@ class ConnectionPool(SharedPool[Lender]):
         """
         connection = self._lender.lend(self, self._acquire_timeout)
         with connection:
-            return connection.execute_whole(sql, (params, *more), timeout)
+            return connection._execute_whole(sql, (params, *more), timeout)
 
     def executemany(self, sql: str, sets: Iterable[Params], /, *, timeout: Timeout = ...) -> Cursor:
         """Call `Connection.executemany` on a connection of the pool."""

@@ -5,13 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, cast
 
-from dqlite._connect_options import Timeout
+from dqlite._core.options import Timeout
 from dqlite._core.statement import StatementBase
 from dqlite._sql.parameters import Params
 
 if TYPE_CHECKING:
     from dqlite.connection import Connection
     from dqlite.cursor import Cursor
+
+__all__ = ["PreparedStatement"]
 
 
 class PreparedStatement(StatementBase):

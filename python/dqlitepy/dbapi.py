@@ -12,7 +12,7 @@ from typing import Any, Final, cast
 
 import dqlite
 from dqlite import dbapi
-from dqlite._connect_options import Timeout, options
+from dqlite._core.options import Timeout, options
 from dqlite._core.transaction_control import LEGACY_TRANSACTION_CONTROL, TransactionControl
 from dqlite._sql.parameters import Params
 from dqlite.dbapi import (
@@ -82,7 +82,7 @@ class Connection(dbapi.Connection):
         self.node = node
         """The node of this connection."""
         with advice_for_open(node):
-            self.open()
+            self._open_session()
 
     def cursor(self, factory: Callable[[dbapi.Connection], Any] = Cursor, /) -> Cursor:
         """Return a new cursor of the class `factory`."""

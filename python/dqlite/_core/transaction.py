@@ -11,9 +11,9 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar, get_args
 
 from dqlite import _native, exceptions
-from dqlite._connect_options import Timeout, deadline_after
 from dqlite._core import enclosing
 from dqlite._core.executor import Executor
+from dqlite._core.options import Timeout, deadline_after
 from dqlite._core.session.session_state import refuse_released
 from dqlite._core.transaction_control import TransactionControl, begin_statement, check_readonly
 from dqlite._sql.parameters import is_repeatable
@@ -364,7 +364,7 @@ async def all_or_nothing(
         )
         try:
             # The savepoint is retried if it meets a former leader, and the executions are not.
-            with core.announcing_write():
+            with core.near.announcing_write():
                 async with block:
                     return await send()
         except BaseException as error:

@@ -1,3 +1,5 @@
+# ruff: noqa: SLF001
+# pyright: reportPrivateUsage=false
 """Asks the clusters which redirected databases exist, for programs that look for their files."""
 
 from __future__ import annotations
@@ -10,7 +12,7 @@ from contextlib import closing, suppress
 from typing import Any, Final
 
 from dqlite import exceptions
-from dqlite._connect_options import options
+from dqlite._core.options import options
 from dqlite._redirect import placeholder
 from dqlite._redirect.paths import RedirectedPath, resolved
 from dqlite._sql.text import OWN_PREFIX
@@ -117,4 +119,4 @@ def _has_schema(path: RedirectedPath) -> bool:
     given: dict[str, Any] = {"connect_timeout": _TIMEOUT_S, **path.options}
     with closing(_standard.connect(path.target, **given)) as connection:
         timeout = given["connect_timeout"]
-        return bool(connection.value_of(_HAS_SCHEMA, OWN_PREFIX, timeout=timeout))
+        return bool(connection._value_of(_HAS_SCHEMA, OWN_PREFIX, timeout=timeout))

@@ -9,8 +9,8 @@ from time import monotonic
 from typing import Any, NoReturn, TypeAlias
 
 from dqlite import _native, exceptions
-from dqlite._connect_options import Options, deadline_after, seconds_left
 from dqlite._core import after_fork, lending
+from dqlite._core.options import Options, deadline_after, seconds_left
 from dqlite._core.pool_state import Member, PoolLimits, PoolState
 from dqlite.aio import _event_loop
 from dqlite.aio._executor import Executor
@@ -251,7 +251,7 @@ class ExecutorPool(PoolState[Executor, Waiter]):
     async def _open(self, deadline: float | None) -> _Member:
         """Open a connection in a reserved place."""
         member = Member(Executor(self.options), self.leader_lost)
-        member.connection.on_connect = self.on_connect
+        member.connection.setup.on_connect = self.on_connect
         try:
             await lending.connect(self, member, self.hooks, deadline)
             self.check_open()

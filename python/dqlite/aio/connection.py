@@ -1,4 +1,6 @@
 # Generated from python/templates/dqlite/connection.py by tools/generate-python. Do not edit.
+# ruff: noqa: SLF001
+# pyright: reportPrivateUsage=false
 """`Connection` and `connect`."""
 
 from __future__ import annotations
@@ -11,16 +13,7 @@ from types import EllipsisType, TracebackType
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar, cast
 
 from dqlite import _native, exceptions
-from dqlite._connect_options import (
-    BYTES_MAX,
-    TLS,
-    Options,
-    Secret,
-    Target,
-    Timeout,
-    Types,
-    options_among,
-)
+from dqlite._connect_options import TLS
 from dqlite._core import batch, changes, watch
 from dqlite._core import transaction_retry as _transaction_retry
 from dqlite._core.connection import SharedConnection
@@ -30,12 +23,21 @@ from dqlite._core.coordination.lease import LeaseCore
 from dqlite._core.coordination.queue import QueueCore
 from dqlite._core.executor import PING, RUN
 from dqlite._core.finalizer import skipped_at_exit
+from dqlite._core.options import (
+    BYTES_MAX,
+    Options,
+    Secret,
+    Target,
+    Timeout,
+    Types,
+    options_among,
+)
 from dqlite._core.script import run_script
 from dqlite._core.session.session_state import refuse_released
 from dqlite._core.transaction import Mode, begin, send_unsent_begin
 from dqlite._core.transaction_retry import UNSET
-from dqlite._sql.parameters import Params, arguments
-from dqlite._statement_batch import Statement, StatementResult
+from dqlite._sql.parameters import Params, Statement, arguments
+from dqlite._statement_batch import StatementResult
 from dqlite.aio import _event_loop
 from dqlite.aio._event_loop import in_thread
 from dqlite.aio._executemany import perform_many
@@ -52,7 +54,9 @@ from dqlite.rows import RowFactory, Shape, record_row, shape_of
 
 if TYPE_CHECKING:
     from dqlite import bulk
-    from dqlite._backup.copies import BackupTarget
+    from dqlite._core.backup.copies import BackupTarget
+
+__all__ = ["Connection", "connect"]
 
 T = TypeVar("T")
 
@@ -245,7 +249,7 @@ class Connection(SharedConnection[Executor]):
         """Run an INSERT and return the row id."""
         args = arguments(params, more)
         result: _native.Result = await self._core.perform(RUN, sql, args, ..., self._implicit())
-        self.count_changes(result)
+        self._count_changes(result)
         return result.lastrowid
 
     async def executemany(
@@ -275,7 +279,7 @@ class Connection(SharedConnection[Executor]):
         committed first. `timeout` limits each statement. Other users of a shared connection can run
         their statements in between.
         """
-        await run_script(self._core, script, timeout, self._implicit(), self.count_changes)
+        await run_script(self._core, script, timeout, self._implicit(), self._count_changes)
         return self.cursor()
 
     async def execute_batch(
@@ -343,7 +347,7 @@ class Connection(SharedConnection[Executor]):
         `prefetch` is the number of rows that are read ahead (1,000).
         """
         cursor = Cursor(self, self._made)
-        return cursor if sql is None else cursor.defer(sql, args, prefetch)
+        return cursor if sql is None else cursor._defer(sql, args, prefetch)
 
     def prepare(self, sql: str) -> PreparedStatement:
         """Return a statement that can be run many times; ProgrammingError if it is invalid."""
@@ -459,7 +463,7 @@ class Connection(SharedConnection[Executor]):
         level = ReadLevel(consistency, max_staleness, leader_fallback)
         if level not in self._others:
             other = self._others[level] = self._like(self._core.options.at_level(level))
-            other._core.callee.table = self._core.callee.table  # noqa: SLF001 - of this class
+            other._core.callee.table = self._core.callee.table
         return self._others[level]
 
     async def staleness(self, timeout: Timeout = ...) -> float | None:
@@ -589,7 +593,7 @@ class Connection(SharedConnection[Executor]):
 
         All lines come from one consistent copy. `filter` is a LIKE pattern for names.
         """
-        from dqlite._backup import copies  # noqa: PLC0415 - it imports sqlite3
+        from dqlite._core.backup import copies  # noqa: PLC0415 - it imports sqlite3
 
         lines = copies.iterdump(self._files(), filter)
         while some := await in_thread(partial(copies.next_lines, lines)):
@@ -614,14 +618,14 @@ class Connection(SharedConnection[Executor]):
 
         ProgrammingError if the database was never written to; `iterdump` and `serialize` agree.
         """
-        from dqlite._backup import copies  # noqa: PLC0415 - it imports sqlite3
+        from dqlite._core.backup import copies  # noqa: PLC0415 - it imports sqlite3
 
         options: Any = {"pages": pages, "progress": progress, "name": name, "sleep": sleep}
         await in_thread(partial(copies.backup, self._files(), target, **options))
 
     async def serialize(self, *, name: str = "main") -> bytes:
         """Return the database file, ready for ``sqlite3.Connection.deserialize``."""
-        from dqlite._backup import copies  # noqa: PLC0415 - it imports sqlite3
+        from dqlite._core.backup import copies  # noqa: PLC0415 - it imports sqlite3
 
         return await in_thread(partial(copies.serialize, self._files(), name))
 
@@ -654,7 +658,7 @@ class Connection(SharedConnection[Executor]):
         if self._on_lost is not None:
             self._lent.discard(self._on_lost)  # frees the place in the pool, from any thread
 
-    def give_back(self) -> Executor | None:
+    def _give_back(self) -> Executor | None:
         """Return the executor to the pool; any further use of this object is an InterfaceError."""
         core, self._lent = self._lent, None
         self._close_others()
@@ -699,17 +703,17 @@ class Connection(SharedConnection[Executor]):
                 stacklevel=1,
             )
 
-    async def run_into(
+    async def _run_into(
         self, cursor: Cursor, sql: str, args: tuple[Any, ...], timeout: Timeout
     ) -> None:
-        """Run one statement and pass the result to a cursor. For cursors."""
-        projection = cursor.projection or self._result
+        """Run one statement and pass the result to a cursor."""
+        projection = cursor._projection or self._result
         answer = await self._perform(projection, sql, args, timeout)
-        self.count_changes(answer)
-        cursor.receive(answer, self._core.session)
+        self._count_changes(answer)
+        cursor._receive(answer, self._core.session)
 
-    def stream_of(self, shape: Shape) -> _native.Projection:
-        """Return the shape of a streamed result. For cursors."""
+    def _stream_of(self, shape: Shape) -> _native.Projection:
+        """Return the shape of a streamed result."""
         return _native.Projection("stream", shape, self._core.options.types)
 
     async def _perform(
@@ -725,12 +729,12 @@ class Connection(SharedConnection[Executor]):
 
     async def _execute(self, sql: str, args: tuple[Any, ...], timeout: Timeout) -> Cursor:
         cursor = Cursor(self, self._made)
-        await self.run_into(cursor, sql, args, timeout)
+        await self._run_into(cursor, sql, args, timeout)
         return cursor
 
     def _like(self, checked: Options) -> Connection:
         other = Executor(checked)
-        other.on_connect = self._core.on_connect
+        other.setup.on_connect = self._core.setup.on_connect
         return Connection(other, row_factory=self._factory)
 
     def _close_others(self) -> None:
@@ -825,7 +829,7 @@ async def _connect(
 ) -> Connection:
     core = Executor(checked)
     if on_connect is not None:
-        core.on_connect = partial(call_with_connection, on_connect, row_factory)
+        core.setup.on_connect = partial(call_with_connection, on_connect, row_factory)
     await core.open()
     return Connection(core, row_factory=row_factory)
 
@@ -840,7 +844,7 @@ async def call_with_connection(
         if isinstance(result, Awaitable):
             await cast("Awaitable[Any]", result)
     finally:
-        connection.give_back()
+        connection._give_back()
 
 
 def _check_control(autocommit: bool | int, isolation_level: str | None = "IMMEDIATE") -> None:

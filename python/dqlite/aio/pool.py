@@ -1,4 +1,6 @@
 # Generated from python/templates/dqlite/pool.py by tools/generate-python. Do not edit.
+# ruff: noqa: SLF001
+# pyright: reportPrivateUsage=false
 """`Pool`: connections that stay open and are shared."""
 
 from __future__ import annotations
@@ -18,19 +20,20 @@ from types import EllipsisType, TracebackType
 from typing import Any, Final, TypeVar, cast
 
 from dqlite import _native
-from dqlite._connect_options import TLS, Options, Secret, Target, Timeout, Types, options_among
+from dqlite._connect_options import TLS
 from dqlite._core import enclosing
 from dqlite._core.consistency import Consistency, ReadLevel
 from dqlite._core.coordination.companions import Companions
 from dqlite._core.coordination.lease import LeaseCore
 from dqlite._core.coordination.queue import QueueCore
 from dqlite._core.finalizer import skipped_at_exit
+from dqlite._core.options import Options, Secret, Target, Timeout, Types, options_among
 from dqlite._core.pool import SharedPool
 from dqlite._core.pool_state import MIN_TIMEOUT_S, PoolLimits, shorter
 from dqlite._core.transaction import Mode
 from dqlite._core.transaction_retry import UNSET
-from dqlite._sql.parameters import Params
-from dqlite._statement_batch import Statement, StatementResult
+from dqlite._sql.parameters import Params, Statement
+from dqlite._statement_batch import StatementResult
 from dqlite.aio._executor import Executor
 from dqlite.aio._executor_pool import ExecutorPool
 from dqlite.aio._pool_hooks import Hook, PoolHooks
@@ -41,6 +44,8 @@ from dqlite.aio.leases import Lease
 from dqlite.aio.queues import Queue
 from dqlite.aio.watch import Watch
 from dqlite.rows import RowFactory, record_row, shape_of
+
+__all__ = ["Pool", "create_pool"]
 
 T = TypeVar("T")
 
@@ -94,7 +99,7 @@ class Pool(SharedPool[ExecutorPool]):
 
     async def release(self, connection: Connection) -> None:
         """Return a borrowed connection; an open transaction in it is rolled back."""
-        core = connection.give_back()
+        core = connection._give_back()
         if core is not None:
             self._lender.take_back(core)
 
@@ -359,7 +364,7 @@ class Pool(SharedPool[ExecutorPool]):
 
     def _unpooled(self) -> Connection:
         core, hooks = Executor(self._lender.options), self._lender.hooks
-        core.on_connect = None if hooks is None else hooks.call_init
+        core.setup.on_connect = None if hooks is None else hooks.call_init
         return Connection(core, row_factory=self._row_factory)
 
     def _like(self, checked: Options, limits: PoolLimits) -> Pool:
@@ -414,7 +419,7 @@ class Acquisition:
     ) -> None:
         """Return the connection."""
         connection, self._connection = self._connection, None
-        core = None if connection is None else connection.give_back()
+        core = None if connection is None else connection._give_back()
         if core is not None:
             self._lender.take_back(core)
 

@@ -5,13 +5,15 @@ from __future__ import annotations
 from collections.abc import AsyncIterable, Iterable
 from typing import TYPE_CHECKING, Any
 
-from dqlite._connect_options import Timeout
+from dqlite._core.options import Timeout
 from dqlite._core.statement import StatementBase
 from dqlite._sql.parameters import Params
 
 if TYPE_CHECKING:
     from dqlite.aio.connection import Connection
     from dqlite.aio.cursor import Cursor, Execution
+
+__all__ = ["PreparedStatement"]
 
 
 class PreparedStatement(StatementBase):

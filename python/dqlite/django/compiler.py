@@ -1,5 +1,5 @@
 # pyright: basic
-"""SQL compilers that replace some of Django's expressions; see `expressions`."""
+"""SQL compilers that replace some of Django's expressions; see `_sql.expressions`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,15 @@ from typing import Any, Final
 from django.db import OperationalError
 from django.db.models.sql import compiler
 
-from dqlite.django.expressions import REPLACEABLE, compiled
+from dqlite.django._sql.expressions import REPLACEABLE, compiled
+
+__all__ = [
+    "SQLAggregateCompiler",
+    "SQLCompiler",
+    "SQLDeleteCompiler",
+    "SQLInsertCompiler",
+    "SQLUpdateCompiler",
+]
 
 _LACKING: Final = re.compile(
     r"no such function: (django_\w+|[lr]pad|repeat|reverse|bitxor|bit_(and|or|xor))\b"

@@ -12,8 +12,10 @@ from django.conf import settings
 from django.db import DatabaseError, OperationalError
 from django.db.backends.sqlite3 import operations as sqlite
 
-from dqlite.django import temporal, time_zones
-from dqlite.django.expressions import Compiled, named
+from dqlite.django._sql import temporal, time_zones
+from dqlite.django._sql.expressions import Compiled, named
+
+__all__ = ["DatabaseOperations"]
 
 FOR_UPDATE: Final = "/* FOR UPDATE */"
 """SQLite has no such clause. A cursor takes the write lock for a statement with this comment."""
@@ -118,8 +120,7 @@ class DatabaseOperations(sqlite.DatabaseOperations):
         driver = self.connection.connection
         exists = "SELECT 1 FROM sqlite_master WHERE name = ?"
         with self.connection.wrap_database_errors:
-            # The deletion of a schedule leaves a tombstone, so these come last.
-            for table in "_dqlite_jobs", "_dqlite_schedules", "_dqlite_schedule_tombstones":
+            for table in "_dqlite_jobs", "_dqlite_schedules":
                 if driver.execute(exists, [table]).fetchall():
                     driver.execute(f"DELETE FROM {table} WHERE queue GLOB 'django:*'")
 

@@ -11,13 +11,14 @@ from sqlalchemy import exc
 from sqlalchemy.engine import URL, make_url
 
 from dqlite import _native, exceptions
-from dqlite._connect_options import TLS, chosen_security
-from dqlite._core.read_committed import READ_COMMITTED, is_read_committed
+from dqlite._connect_options import TLS
+from dqlite._core.options import chosen_security
 from dqlite._core.transaction_control import SessionMode
-from dqlite._embedding import Embedding, embedding, take_node_options
+from dqlite._frameworks.embedding import Embedding, embedding, take_node_options
+from dqlite._frameworks.read_committed import READ_COMMITTED, is_read_committed
 
 if TYPE_CHECKING:
-    from dqlite._connect_options import HasHosts
+    from dqlite._core.options import HasHosts
 
 DEFAULT_PORT: Final = 9001
 DEFAULT_DATABASE: Final = "default"
@@ -214,16 +215,7 @@ def _texts(value: str | Sequence[str]) -> list[str]:
 
 
 def _seconds(text: str) -> float | None:
-    if text.lower() == "none":
-        return None
-
-    # Released versions took each of Python's numbers here, as in `1_000 ms` and `infs`.
-    try:
-        if text.endswith("ms"):
-            return float(text[:-2]) / 1000
-        return float(text.removesuffix("s"))
-    except ValueError:
-        return _native.parse_duration(text)
+    return None if text.lower() == "none" else _native.parse_duration(text)
 
 
 def _boolean(text: str) -> bool:

@@ -1,3 +1,5 @@
+# ruff: noqa: SLF001
+# pyright: reportPrivateUsage=false
 """`Connection` and `connect`."""
 
 from __future__ import annotations
@@ -10,20 +12,9 @@ from functools import partial
 from types import EllipsisType, TracebackType
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar, cast
 
-from dqlite import _compat, _native, exceptions
+from dqlite import _native, exceptions
 from dqlite._blocking.executor import BlockingExecutor, finish
-from dqlite._connect_options import (
-    BYTES_MAX,
-    TLS,
-    Options,
-    Secret,
-    Target,
-    Timeout,
-    Types,
-    deadline_after,
-    options_among,
-    seconds_left,
-)
+from dqlite._connect_options import TLS
 from dqlite._core import batch, changes, watch
 from dqlite._core import transaction_retry as _transaction_retry
 from dqlite._core.batch import LAST_ROWID
@@ -33,17 +24,27 @@ from dqlite._core.coordination.companions import Companions
 from dqlite._core.coordination.lease import LeaseCore
 from dqlite._core.coordination.queue import QueueCore
 from dqlite._core.cursor import BatchResult
-from dqlite._core.executor import PING, RUN
+from dqlite._core.executor import PING, RUN, Allowed
 from dqlite._core.finalizer import skipped_at_exit
+from dqlite._core.options import (
+    BYTES_MAX,
+    Options,
+    Secret,
+    Target,
+    Timeout,
+    Types,
+    deadline_after,
+    options_among,
+    seconds_left,
+)
 from dqlite._core.script import run_script
 from dqlite._core.session.session_state import refuse_released
-from dqlite._core.session.waiting import Allowed
 from dqlite._core.transaction import Mode, begin, send_unsent_begin
 from dqlite._core.transaction_control import SessionMode, TransactionControl
 from dqlite._core.transaction_retry import UNSET
-from dqlite._sql.parameters import Params, arguments
+from dqlite._sql.parameters import Params, Statement, arguments
 from dqlite._sql.text import CHANGING
-from dqlite._statement_batch import Statement, StatementResult
+from dqlite._statement_batch import StatementResult
 from dqlite.aio import _event_loop
 from dqlite.aio._event_loop import in_thread
 from dqlite.aio._executemany import perform_many
@@ -61,7 +62,9 @@ from templates.marks import ASYNC, async_only, sync_only, sync_positional_only
 
 if TYPE_CHECKING:
     from dqlite import bulk
-    from dqlite._backup.copies import BackupTarget
+    from dqlite._core.backup.copies import BackupTarget
+
+__all__ = ["Connection", "connect"]
 
 T = TypeVar("T")
 
@@ -171,19 +174,13 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
     @on_connect.setter
     def on_connect(self, callback: Callable[[Any], object] | None) -> None:
         self._on_connect = callback
-        self._core.on_connect = None if callback is None else partial(self._greet, callback)
+        self._core.setup.on_connect = None if callback is None else partial(self._greet, callback)
 
     @sync_only
     @property
-    def statements(self) -> int:
-        """The number of statements so far. For cursors."""
+    def _statement_count(self) -> int:
+        """The number of statements so far."""
         return self._core.statements
-
-    @sync_only
-    @property
-    def readonly(self) -> int:
-        """The number of read-only blocks around the running code. Private."""
-        return self._core.readonly
 
     @sync_only
     @property
@@ -388,7 +385,7 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
 
         rows = conn.fetch("SELECT id, name FROM users WHERE age > ?", 30)
         """
-        rows: list[_native.Record] = self.perform(self._core.projections.all, sql, args, timeout)
+        rows: list[_native.Record] = self._perform(self._core.projections.all, sql, args, timeout)
         return rows
 
     if ASYNC:
@@ -403,7 +400,7 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
     @sync_only
     def fetchrow(self, sql: str, *args: Any, timeout: Timeout = ...) -> _native.Record | None:
         """Return the first row, or None if there is none."""
-        row: _native.Record | None = self.perform(self._core.projections.first, sql, args, timeout)
+        row: _native.Record | None = self._perform(self._core.projections.first, sql, args, timeout)
         return row
 
     @async_only
@@ -423,7 +420,7 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
     @sync_only
     def fetchval(self, sql: str, *args: Any, column: int = 0, timeout: Timeout = ...) -> Any:
         """Return one cell of the first row, or None if there is no row."""
-        return self.perform(self._core.projections.cell(column), sql, args, timeout)
+        return self._perform(self._core.projections.cell(column), sql, args, timeout)
 
     @async_only
     async def fetchmany(
@@ -484,7 +481,7 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
         """Run an INSERT and return the row id."""
         args = arguments(params, more)
         result: _native.Result = await self._core.perform(RUN, sql, args, ..., self._implicit())
-        self.count_changes(result)
+        self._count_changes(result)
         return result.lastrowid
 
     @async_only
@@ -524,7 +521,7 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
         committed first. `timeout` limits each statement. Other users of a shared connection can run
         their statements in between.
         """
-        await run_script(self._core, script, timeout, self._implicit(), self.count_changes)
+        await run_script(self._core, script, timeout, self._implicit(), self._count_changes)
         return self.cursor()
 
     @sync_positional_only("statements")
@@ -643,7 +640,7 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
         `prefetch` is the number of rows that are read ahead (1,000).
         """
         cursor = Cursor(self, self._made)
-        return cursor if sql is None else cursor.defer(sql, args, prefetch)
+        return cursor if sql is None else cursor._defer(sql, args, prefetch)
 
     @sync_only
     def cursor(self) -> Cursor:
@@ -764,7 +761,7 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
         level = ReadLevel(consistency, max_staleness, leader_fallback)
         if level not in self._others:
             other = self._others[level] = self._like(self._core.options.at_level(level))
-            other._core.callee.table = self._core.callee.table  # noqa: SLF001 - of this class
+            other._core.callee.table = self._core.callee.table
         return self._others[level]
 
     @async_only
@@ -910,7 +907,7 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
 
         All lines come from one consistent copy. `filter` is a LIKE pattern for names.
         """
-        from dqlite._backup import copies  # noqa: PLC0415 - it imports sqlite3
+        from dqlite._core.backup import copies  # noqa: PLC0415 - it imports sqlite3
 
         if ASYNC:
             lines = copies.iterdump(self._files(), filter)
@@ -938,14 +935,14 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
 
         ProgrammingError if the database was never written to; `iterdump` and `serialize` agree.
         """
-        from dqlite._backup import copies  # noqa: PLC0415 - it imports sqlite3
+        from dqlite._core.backup import copies  # noqa: PLC0415 - it imports sqlite3
 
         options: Any = {"pages": pages, "progress": progress, "name": name, "sleep": sleep}
         await in_thread(partial(copies.backup, self._files(), target, **options))
 
     async def serialize(self, *, name: str = "main") -> bytes:
         """Return the database file, ready for ``sqlite3.Connection.deserialize``."""
-        from dqlite._backup import copies  # noqa: PLC0415 - it imports sqlite3
+        from dqlite._core.backup import copies  # noqa: PLC0415 - it imports sqlite3
 
         return await in_thread(partial(copies.serialize, self._files(), name))
 
@@ -983,10 +980,10 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
             self.terminate()
         else:
             self._core.close()
-            self.close_others()
+            self._close_others()
 
     @sync_only
-    def close_others(self) -> None:
+    def _close_others(self) -> None:
         """Close the connections of `with_consistency`, of leases and of queues."""
         self._close_companions()
         while self._others:
@@ -1004,7 +1001,7 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
             self._lent.discard(self._on_lost)  # frees the place in the pool, from any thread
 
     @async_only
-    def give_back(self) -> Executor | None:
+    def _give_back(self) -> Executor | None:
         """Return the executor to the pool; any further use of this object is an InterfaceError."""
         core, self._lent = self._lent, None
         self._close_others()
@@ -1053,13 +1050,13 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
             )
 
     @sync_only
-    def open(self) -> None:
-        """Find the leader and open the database, unless there is a session. Private."""
+    def _open_session(self) -> None:
+        """Find the leader and open the database, unless there is a session."""
         with self._core.connected(None, None):
             pass
 
     @sync_only
-    def perform(
+    def _perform(
         self,
         projection: _native.Projection,
         sql: str,
@@ -1068,25 +1065,25 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
         *,
         begins: bool = True,
     ) -> Any:
-        """Run one statement and return its result in the shape of `projection`. Private."""
+        """Run one statement and return its result in the shape of `projection`."""
         return self._core.run(projection, sql, args, timeout, self._control if begins else None)
 
     @sync_only
-    def run(
+    def _run_streamed(
         self, sql: str, params: tuple[Any, ...], shape: Shape, timeout: Timeout
     ) -> tuple[_native.Result | _native.Stream | None, _native.Connection | None]:
-        """Run one statement; return the result and its session. For cursors."""
+        """Run one statement; return the result and its session."""
         core = self._core
         projection = core.projections.streamed(shape)
         answer = core.run(projection, sql, params, timeout, self._control)
-        self.count_changes(answer)
+        self._count_changes(answer)
         return answer, core.session
 
     @sync_only
-    def run_each(
+    def _run_each(
         self, sql: str, sets: Iterable[Params], shape: Shape, timeout: Timeout
     ) -> BatchResult:
-        """Run one statement with each set of parameters; all take effect or none. For cursors."""
+        """Run one statement with each set of parameters; all take effect or none."""
         if _native.statement_verb(sql) not in CHANGING:
             text = "executemany() takes INSERT, REPLACE, UPDATE and DELETE"
             raise exceptions.ProgrammingError(text, outcome="not_sent")
@@ -1096,75 +1093,66 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
         return result
 
     @sync_only
-    def allowing(self, allowed: Allowed) -> AbstractContextManager[Allowed]:
-        """Return a part of a call that limits signal handlers and callbacks. Private."""
+    def _allowing(self, allowed: Allowed) -> AbstractContextManager[Allowed]:
+        """Return a part of a call that limits signal handlers and callbacks."""
         return self._core.allowing(allowed)
 
     @sync_only
-    def transaction_of_call(self, timeout: Timeout) -> Transaction:
-        """Return a transaction block that is a step of a call. Private."""
+    def _transaction_of_call(self, timeout: Timeout) -> Transaction:
+        """Return a transaction block that is a step of a call."""
         return Transaction(
             self, "immediate", force_rollback=False, timeout=timeout, is_part_of_call=True
         )
 
     @sync_only
-    def check_outside_call(self) -> None:
-        """Raise InterfaceError in the middle of a call of this thread. For cursors."""
+    def _check_outside_call(self) -> None:
+        """Raise InterfaceError in the middle of a call of this thread."""
         self._core.check_outside_call()
 
     @sync_only
-    def check_outside_read(self, stream: _native.Stream) -> None:
-        """Raise InterfaceError while this thread waits for rows of a stream. For cursors."""
+    def _check_outside_read(self, stream: _native.Stream) -> None:
+        """Raise InterfaceError while this thread waits for rows of a stream."""
         if self._core.awaited is stream:
             self._core.check_outside_call()
 
     @sync_only
-    def last_insert_rowid(self, statement: int) -> int | None:
-        """Return the last row id, if statement number `statement` was the last. For cursors."""
-        if self.closed or statement != self.statements:
+    def _last_insert_rowid(self, statement: int) -> int | None:
+        """Return the last row id, if statement number `statement` was the last."""
+        if self.closed or statement != self._statement_count:
             return None
         cell = self._core.projections.cell(0)
-        rowid: int | None = self.perform(cell, LAST_ROWID, (), begins=False)
+        rowid: int | None = self._perform(cell, LAST_ROWID, (), begins=False)
         return rowid
 
     @sync_only
-    def read_on(self, session: _native.Connection, stream: _native.Stream) -> None:
-        """Wait until a stream has more rows or ends. For cursors."""
+    def _read_on(self, session: _native.Connection, stream: _native.Stream) -> None:
+        """Wait until a stream has more rows or ends."""
         core = self._core
         with core.guard(), core.lock.turn(core.seconds(...)):
             core.read_on(session, stream)
 
     @sync_only
-    def reader(self, session: _native.Connection, stream: _native.Stream) -> Callable[[], None]:
-        """Return `read_on` for other threads, even if this thread is in a block. For cursors."""
+    def _stream_reader(
+        self, session: _native.Connection, stream: _native.Stream
+    ) -> Callable[[], None]:
+        """Return `_read_on` for other threads, even if this thread is in a block."""
         if self._core.lock.is_inside():
             return lambda: self._core.read_on(session, stream)
-        return partial(self.read_on, session, stream)
-
-    if not ASYNC:
-        break_transaction = _compat.break_transaction
-        dump_files = _compat.dump_files
-        dump_to = _compat.dump_to
-        enter_block = _compat.enter_block
-        leave_block = _compat.leave_block
-        one_call = _compat.one_call
-        pause = _compat.pause
-        perform_many = _compat.perform_many
-        run_line = _compat.run_line
+        return partial(self._read_on, session, stream)
 
     @async_only
-    async def run_into(
+    async def _run_into(
         self, cursor: Cursor, sql: str, args: tuple[Any, ...], timeout: Timeout
     ) -> None:
-        """Run one statement and pass the result to a cursor. For cursors."""
-        projection = cursor.projection or self._result
+        """Run one statement and pass the result to a cursor."""
+        projection = cursor._projection or self._result
         answer = await self._perform(projection, sql, args, timeout)
-        self.count_changes(answer)
-        cursor.receive(answer, self._core.session)
+        self._count_changes(answer)
+        cursor._receive(answer, self._core.session)
 
     @async_only
-    def stream_of(self, shape: Shape) -> _native.Projection:
-        """Return the shape of a streamed result. For cursors."""
+    def _stream_of(self, shape: Shape) -> _native.Projection:
+        """Return the shape of a streamed result."""
         return _native.Projection("stream", shape, self._core.options.types)
 
     @async_only
@@ -1182,13 +1170,13 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
     @async_only
     async def _execute(self, sql: str, args: tuple[Any, ...], timeout: Timeout) -> Cursor:
         cursor = Cursor(self, self._made)
-        await self.run_into(cursor, sql, args, timeout)
+        await self._run_into(cursor, sql, args, timeout)
         return cursor
 
     def _like(self, checked: Options) -> Connection:
         if ASYNC:
             other = Executor(checked)
-            other.on_connect = self._core.on_connect
+            other.setup.on_connect = self._core.setup.on_connect
             return Connection(other, row_factory=self._factory)
         else:
             other = Connection(checked, copy(self._control))
@@ -1305,7 +1293,7 @@ def connect(
     else:
         connection = Connection(checked, TransactionControl(autocommit, isolation_level))
         connection.row_factory, connection.on_connect = row_factory, on_connect
-        connection.open()
+        connection._open_session()
         return connection
 
 
@@ -1317,7 +1305,7 @@ async def _connect(
 ) -> Connection:
     core = Executor(checked)
     if on_connect is not None:
-        core.on_connect = partial(call_with_connection, on_connect, row_factory)
+        core.setup.on_connect = partial(call_with_connection, on_connect, row_factory)
     await core.open()
     return Connection(core, row_factory=row_factory)
 
@@ -1333,7 +1321,7 @@ async def call_with_connection(
         if isinstance(result, Awaitable):
             await cast("Awaitable[Any]", result)
     finally:
-        connection.give_back()
+        connection._give_back()
 
 
 @async_only

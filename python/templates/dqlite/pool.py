@@ -1,3 +1,5 @@
+# ruff: noqa: SLF001
+# pyright: reportPrivateUsage=false
 """`Pool`: connections that stay open and are shared."""
 
 from __future__ import annotations
@@ -17,23 +19,24 @@ from time import monotonic
 from types import EllipsisType, TracebackType
 from typing import Any, Final, TypeVar, cast
 
-from dqlite import _compat, _native, exceptions
+from dqlite import _native, exceptions
 from dqlite._blocking.executor import BlockingExecutor
-from dqlite._blocking.pooled_connection import Lender, LendingSettings, PooledConnection
-from dqlite._connect_options import TLS, Options, Secret, Target, Timeout, Types, options_among
+from dqlite._connect_options import TLS
 from dqlite._core import enclosing
 from dqlite._core.consistency import Consistency, ReadLevel
 from dqlite._core.coordination.companions import Companions
 from dqlite._core.coordination.lease import LeaseCore
 from dqlite._core.coordination.queue import QueueCore
 from dqlite._core.finalizer import skipped_at_exit
+from dqlite._core.options import Options, Secret, Target, Timeout, Types, options_among
 from dqlite._core.pool import SharedPool
 from dqlite._core.pool_state import MIN_TIMEOUT_S, PoolLimits, shorter
 from dqlite._core.transaction import Mode
 from dqlite._core.transaction_control import TransactionControl
 from dqlite._core.transaction_retry import UNSET
-from dqlite._sql.parameters import Params
-from dqlite._statement_batch import Statement, StatementResult
+from dqlite._pool.pooled_connection import Lender, LendingSettings, PooledConnection
+from dqlite._sql.parameters import Params, Statement
+from dqlite._statement_batch import StatementResult
 from dqlite.aio._executor import Executor
 from dqlite.aio._executor_pool import ExecutorPool
 from dqlite.aio._pool_hooks import PoolHooks
@@ -49,7 +52,12 @@ from templates.marks import ASYNC, async_only, sync_only, sync_positional_only
 if ASYNC:
     from dqlite.aio._pool_hooks import Hook
 else:
-    from dqlite._blocking.pooled_connection import Hook
+    from dqlite._pool.pooled_connection import Hook
+
+if ASYNC:
+    __all__ = ["Pool", "create_pool"]
+else:
+    __all__ = ["ConnectionPool"]
 
 T = TypeVar("T")
 
@@ -203,20 +211,17 @@ class Pool(SharedPool[ExecutorPool if ASYNC else Lender]):
     @async_only
     async def release(self, connection: Connection) -> None:
         """Return a borrowed connection; an open transaction in it is rolled back."""
-        core = connection.give_back()
+        core = connection._give_back()
         if core is not None:
             self._lender.take_back(core)
 
     @sync_only
     def release(self, connection: Connection) -> None:
         """Return a borrowed connection; an open transaction in it is rolled back."""
-        if not isinstance(connection, PooledConnection) or not connection.belongs_to(self._lender):
+        if not isinstance(connection, PooledConnection) or not connection._belongs_to(self._lender):
             text = "this connection is not one of this pool"
             raise exceptions.InterfaceError(text)
         connection.release()
-
-    if not ASYNC:
-        take_back = _compat.take_back
 
     async def fetch(self, sql: str, *args: Any, timeout: Timeout = ...) -> list[Any]:
         """Call `Connection.fetch` on a connection of the pool."""
@@ -285,7 +290,7 @@ class Pool(SharedPool[ExecutorPool if ASYNC else Lender]):
         """
         connection = self._lender.lend(self, self._acquire_timeout)
         with connection:
-            return connection.execute_whole(sql, (params, *more), timeout)
+            return connection._execute_whole(sql, (params, *more), timeout)
 
     @async_only
     async def executemany(
@@ -569,7 +574,7 @@ class Pool(SharedPool[ExecutorPool if ASYNC else Lender]):
     def _unpooled(self) -> Connection:
         if ASYNC:
             core, hooks = Executor(self._lender.options), self._lender.hooks
-            core.on_connect = None if hooks is None else hooks.call_init
+            core.setup.on_connect = None if hooks is None else hooks.call_init
             return Connection(core, row_factory=self._row_factory)
         else:
             settings = self._lender.settings
@@ -637,7 +642,7 @@ class Acquisition:
     ) -> None:
         """Return the connection."""
         connection, self._connection = self._connection, None
-        core = None if connection is None else connection.give_back()
+        core = None if connection is None else connection._give_back()
         if core is not None:
             self._lender.take_back(core)
 

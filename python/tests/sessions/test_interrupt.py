@@ -19,7 +19,7 @@ import dqlite
 import dqlite.connection
 import dqlite.dbapi
 from dqlite import codes, wire
-from dqlite._connect_options import options
+from dqlite._core.options import options
 
 ENDLESS = "with recursive n(i) as (select 1 union all select i + 1 from n) select count(*) from n"
 COUNT = ENDLESS.replace("count(*)", "i")
@@ -333,7 +333,7 @@ def test_interrupt_ends_leader_search(until):
         )
         conn = dqlite.Connection(checked)
         with ThreadPoolExecutor(1) as other:
-            looking = other.submit(conn.open)
+            looking = other.submit(conn._open_session)  # noqa: SLF001
             until(lambda: conn.interrupt() or looking.done())
             with interrupted(outcome="not_sent"):
                 looking.result()

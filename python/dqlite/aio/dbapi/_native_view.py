@@ -7,8 +7,8 @@ from contextlib import asynccontextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from dqlite._connect_options import Timeout
 from dqlite._core import changes
+from dqlite._core.options import Timeout
 from dqlite._core.script import run_script
 from dqlite._core.transaction_control import TransactionControl
 from dqlite.aio._executor import Executor
@@ -33,7 +33,7 @@ class NativeView(Connection):
     async def executescript(self, script: str, /, *, timeout: Timeout = ...) -> Cursor:
         """Run a script inside the implicit transaction, which ``sqlite3`` would commit first."""
         await run_script(
-            self._core, script, timeout, self._control, self.count_changes, as_sqlite3=False
+            self._core, script, timeout, self._control, self._count_changes, as_sqlite3=False
         )
         return self.cursor()
 
