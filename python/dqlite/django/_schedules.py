@@ -36,12 +36,12 @@ _CREATE: Final = (
     " missed INTEGER NOT NULL DEFAULT 0, is_stopped INTEGER NOT NULL DEFAULT 0,"
     " PRIMARY KEY (queue, worker)) WITHOUT ROWID"
 )
-_DROP_TOMBSTONES: Final = (
-    "DROP TRIGGER IF EXISTS _dqlite_schedules_bury",
-    "DROP TABLE IF EXISTS _dqlite_schedule_tombstones",
-)
-"""A migration: version 0.4.0 has stored these. Its workers create them again while they run, so
-only a starting worker drops them. The schema would otherwise change at each renewal."""
+_DROP_OLD_TRIGGER: Final = "DROP TRIGGER IF EXISTS _dqlite_schedules_bury"
+"""A migration: version 0.4.0 has stored this trigger. Its workers create it again while they run,
+so only a starting worker drops it. The schema would otherwise change at each renewal.
+
+The trigger's table stays. Such a worker creates the table and the trigger in two commits. A drop
+between them would leave a broken trigger, and each `ALTER TABLE ... RENAME` would fail."""
 _NEXT_START: Final = f"SELECT max({_NOW}, coalesce(max(start), 0) + 1) FROM {_TABLE}"
 _RENEWAL: Final = "/* dqlite renewal */"
 """Keeps the node from warning of a worker that waits for the transaction of its own task."""
@@ -108,8 +108,7 @@ def store(conn: Connection, queue: Queue, wanted: Wanted, *, removes_unlisted: b
     for reads_left in reversed(range(_MAX_READS)):
         with conn.transaction():
             conn.execute(_CREATE)
-            for statement in _DROP_TOMBSTONES:
-                conn.execute(statement)
+            conn.execute(_DROP_OLD_TRIGGER)
 
             overdue = _overdue_workers(conn, queue, wanted)
             silent = overdue if silent is None else silent & overdue

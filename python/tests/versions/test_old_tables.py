@@ -77,7 +77,7 @@ def test_lease_keeps_its_holder_and_token(conn, old):
         assert lease.token == 2
 
 
-def test_starting_django_worker_drops_the_tombstones_of_0_4_0(conn):
+def test_starting_django_worker_drops_the_trigger_of_0_4_0_and_leaves_its_table(conn):
     queue = conn.queue("django:default")
     times = {"every": 3600, "offset": 0.0, "cron": None, "zone": None}
     queue.schedule("kept", **times)
@@ -89,5 +89,6 @@ def test_starting_django_worker_drops_the_tombstones_of_0_4_0(conn):
     )
 
     _schedules.store(conn, queue, {"kept": {"payload": None, **times}})
-    assert conn.fetch("SELECT name FROM sqlite_master WHERE sql GLOB '*tombstones*'") == []
+    left = conn.fetch("SELECT type FROM sqlite_master WHERE sql GLOB '*tombstones*'")
+    assert [row[0] for row in left] == ["table"]
     assert [row[0] for row in conn.fetch("SELECT name FROM _dqlite_schedules")] == ["kept"]
