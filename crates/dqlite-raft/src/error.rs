@@ -15,8 +15,11 @@ pub enum Error {
     /// The member that should get a vote has not caught up in time.
     #[error("no connection to remote server available")]
     NotCaughtUp,
-    /// No other voter has become leader in time.
-    #[error("leadership transfer failed")]
+    /// No other voter has become leader in time. The first words are upstream's.
+    #[error(
+        "leadership transfer failed: the voter has not taken over within an election timeout, so \
+         the leader is unchanged; try again"
+    )]
     NotTransferred,
     /// A file is damaged, or the state machine refuses its content.
     #[error("{0}")]
