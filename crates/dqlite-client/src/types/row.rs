@@ -163,7 +163,7 @@ impl Row {
 
     /// Returns true if the column exists.
     pub fn has(&self, column: impl Column) -> bool {
-        column.is_in(self)
+        column.exists_in(self)
     }
 
     /// The index of the last column with this name, which is the one that sqlx reads.
@@ -256,7 +256,7 @@ pub trait Column {
 
     /// Returns true if the row has the column.
     #[doc(hidden)]
-    fn is_in(self, row: &Row) -> bool
+    fn exists_in(self, row: &Row) -> bool
     where
         Self: Sized,
     {
@@ -284,7 +284,7 @@ impl Column for &str {
     }
 
     /// The error of `find` would list all columns.
-    fn is_in(self, row: &Row) -> bool {
+    fn exists_in(self, row: &Row) -> bool {
         row.page.columns.position(self).is_some()
     }
 }

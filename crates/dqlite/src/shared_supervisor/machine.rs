@@ -378,7 +378,7 @@ impl Machine {
 
     /// Gives the error to the workers whose change has not started.
     fn reject(&mut self, change: Change, failure: &NodeFailure) {
-        // Python's `_embedding.py` knows the error by its first words.
+        // Python's `embedding.py` knows the error by its first words.
         let text = format!(
             "the shared node keeps its former settings, because it does not start with the new \
              ones ({}): {}",

@@ -110,8 +110,6 @@ pub const SCHEDULE: &str = concat!(
 /// Removes the schedule with a name, its next job, and the overdue jobs of its former times.
 pub const UNSCHEDULE: &[&str] = &[
     adopt_schedule!("schedule"),
-    // No trigger does this, because a Django worker of version 0.1 deletes schedules that newer
-    // workers then restore.
     "DELETE FROM _dqlite_jobs WHERE queue = ?1 AND former_schedule = ?2 AND ended_at IS NULL",
     "DELETE FROM _dqlite_schedules WHERE queue = ?1 AND name = ?2",
 ];
