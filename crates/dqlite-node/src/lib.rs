@@ -41,4 +41,5 @@ mod tls;
 pub use config::{Complaint, NodeConfig};
 pub use dqlite_raft::{HEADER as LIBDQLITE_HEADER, VERSION as LIBDQLITE_VERSION, exit_now};
 pub use error::HostError;
+pub use resources::system_memory::available_memory;
 pub use status::in_flight;

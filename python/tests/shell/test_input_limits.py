@@ -62,6 +62,7 @@ def test_huge_file_is_refused_with_its_name_and_limit(run, tmp_path, file, comma
         ),
         ("a.json", lambda: json.dumps({"k" * (4 * MIB + 1): 1}), "limit of 4 MiB"),
         ("a.csv", lambda: "a," * 50_000 + "a\n", "50001 columns, more than the limit of 2000"),
+        ("a.csv", lambda: ("a," * 1999 + "a\n") * 2, "2001 columns with its row id"),
         ("a.csv", lambda: "a" * MIB, "first row does not end within the limit of 256 KiB"),
         ("a.csv", lambda: "a,b\n" + "," * MIB, "line 2: the row has more than the limit"),
         ("a.sql", lambda: "\nSELECT '" + ";\n" * MIB, "a.sql:2: the quote that begins here"),

@@ -19,6 +19,7 @@ use self::identity::Identity;
 use self::node_dump::NodeDump;
 use self::pages::{Image, PageCopy};
 use self::rows_file::{Prepared, RowsFile};
+use self::text::limits::MAX_COLUMNS;
 use self::text::loaded::{Appended, LoadedTable};
 use self::text::options::{FileFormat, TextOptions};
 use self::text::rejected;
@@ -318,6 +319,7 @@ impl CheckedFile<'_> {
         let mut schema = Schema::read(&mut source, None)?;
         let complete = schema.require_all_rows();
         complete.map_err(|error| unchanged(error, self.input))?;
+        check_widths(&schema).map_err(|error| unchanged(error, self.input))?;
 
         // A schema leaves out the tables of this client.
         let appended = self.loaded.as_ref().and_then(|it| it.appended.as_ref());
@@ -348,6 +350,21 @@ impl CheckedFile<'_> {
 
 fn unchanged(error: Failure, input: &Input) -> Failure {
     error.context(input).followed_by("Nothing was changed")
+}
+
+/// A copy of rows reads the row id as a further column.
+fn check_widths(schema: &Schema) -> Result<()> {
+    for table in &schema.tables {
+        if table.columns.len() > MAX_COLUMNS {
+            return Err(Failure::damaged(format!(
+                "the table {} has {} columns with its row id, more than the limit of \
+                 {MAX_COLUMNS}. Leave out a column",
+                table.name,
+                table.columns.len()
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Finds what a node would refuse, such as an unknown collation, before anything is changed.

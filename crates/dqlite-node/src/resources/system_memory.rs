@@ -33,6 +33,12 @@ pub(crate) struct Usage {
     pub(crate) limit_bytes: u64,
 }
 
+/// The bytes of memory of the machine, or of the container if that has less.
+#[must_use]
+pub fn available_memory() -> Option<u64> {
+    SystemMemory::find().limit()
+}
+
 impl SystemMemory {
     /// Reads the present limits. They can change, and the process can move to another group.
     pub(crate) fn find() -> Self {

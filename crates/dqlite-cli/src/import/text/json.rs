@@ -10,7 +10,7 @@ use serde::de::{Deserialize, Deserializer, Error as _, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
 use super::decode::{self, TextReader};
-use super::limits::{MAX_COLUMNS, MAX_ITEM_BYTES, MAX_KEYS_BYTES};
+use super::limits::{ItemLimit, MAX_COLUMNS, MAX_KEYS_BYTES};
 use super::options::TextOptions;
 use super::rows::{Cell, OnRow, Row, RowFile};
 use super::target::{Affinity, TargetColumn};
@@ -211,12 +211,13 @@ fn each_object(
         });
         each(first, object?)
     };
+    let limit = ItemLimit::find();
     let (mut nesting, mut object) = (Nesting::default(), String::new());
     let (mut line, mut first, mut is_in_array) = (1, 1, false);
     let read = TextReader::open(input, encoding)?.each_piece(progress, |mut text| {
         loop {
             let (ordinary, rest) = text.split_at(nesting.ordinary_bytes(text));
-            append(&mut object, ordinary, first)?;
+            append(&mut object, ordinary, first, limit)?;
 
             let mut chars = rest.chars();
             let Some(char) = chars.next() else {
@@ -239,7 +240,7 @@ fn each_object(
             }
             if nesting.depth > 0 || char == '{' {
                 nesting.take(char);
-                append(&mut object, char.encode_utf8(&mut [0; 4]), first)?;
+                append(&mut object, char.encode_utf8(&mut [0; 4]), first, limit)?;
             }
             // No string has a line break, so that is an error that need not wait for the end.
             if nesting.depth == 0 && !object.is_empty() || nesting.is_in_string && char == '\n' {
@@ -258,10 +259,9 @@ fn each_object(
 }
 
 /// Continues the object that begins in this line.
-fn append(object: &mut String, text: &str, line: i64) -> Result<()> {
-    if object.len() + text.len() > MAX_ITEM_BYTES {
-        let limit = MAX_ITEM_BYTES >> 20;
-        let text = format!("the object that begins here is larger than the limit of {limit} MiB");
+fn append(object: &mut String, text: &str, line: i64, limit: ItemLimit) -> Result<()> {
+    if object.len() + text.len() > limit.bytes {
+        let text = format!("the object that begins here is larger than {limit}");
         return Err(wrong(line, text));
     }
     object.push_str(text);

@@ -11,7 +11,7 @@ mod decode;
 mod dialect;
 mod escapes;
 mod json;
-mod limits;
+pub(crate) mod limits;
 pub(crate) mod loaded;
 mod numbers;
 pub(crate) mod options;

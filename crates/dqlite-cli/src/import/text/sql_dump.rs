@@ -6,9 +6,10 @@ use std::io::Read;
 
 use dqlite_proto::sql::{TokenKind, Tokens, statements};
 use memchr::{memchr, memchr_iter};
+use rusqlite::ErrorCode;
 
 use super::decode::{self, TextReader};
-use super::limits::MAX_ITEM_BYTES;
+use super::limits::{ItemLimit, max_heap_bytes};
 use super::options::TextOptions;
 use crate::cli::failure::{Context as _, Failure, Result, sqlite_message};
 use crate::cli::progress::{Progress, Unit};
@@ -18,6 +19,9 @@ use crate::file::integrity::names_missing_definition;
 use crate::file::reader::Reader as _;
 
 const CHUNK_BYTES: usize = 64 << 10;
+
+const OUT_OF_MEMORY: &str = "the statement needs more than the limit of half of the memory. \
+                             Nothing was imported. Split it, or import with more memory";
 
 /// How far a dump has loaded.
 pub(crate) enum Loaded {
@@ -34,11 +38,19 @@ pub(super) fn load(
     options: &TextOptions,
     progress: &mut Progress,
 ) -> Result<Loaded> {
+    // The limit holds for the rest of the process, and no statement of the dump can raise it.
+    if let Some(bytes) = max_heap_bytes() {
+        database.execute(&format!("PRAGMA hard_heap_limit = {bytes}"))?;
+    }
+
     progress.begin("loading", Unit::Bytes, input.bytes);
     let mut lacks_definition = false;
     let loaded = each_statement(input, options, progress, |line, sql| {
         database.execute(sql).map_err(|error| {
-            let reason = sqlite_message(&error);
+            let reason = match error.sqlite_error_code() {
+                Some(ErrorCode::OutOfMemory) => OUT_OF_MEMORY.to_owned(),
+                _ => sqlite_message(&error),
+            };
             lacks_definition = names_missing_definition(&reason);
             Failure::damaged(format!("{input}:{line}: {reason}"))
         })
@@ -69,13 +81,13 @@ pub(crate) fn each_statement(
     let encoding = decode::named_or_unicode(input, options.encoding.as_deref())?;
     let reader = TextReader::open(input, encoding)?;
     let on_read = |bytes| progress.add(bytes as u64);
-    split(input, reader, MAX_ITEM_BYTES, on_read, run)
+    split(input, reader, ItemLimit::find(), on_read, run)
 }
 
 fn split(
     name: &impl Display,
     mut reader: impl Read,
-    max_bytes: usize,
+    limit: ItemLimit,
     mut on_read: impl FnMut(usize),
     mut run: impl FnMut(u64, &str) -> Result<()>,
 ) -> Result<()> {
@@ -86,7 +98,8 @@ fn split(
     loop {
         // Each round reads an incomplete statement from its start. So its text doubles in between,
         // or else a quote without an end would take quadratic time.
-        let wanted = text.len().max(CHUNK_BYTES).min(max_bytes + 1 - text.len());
+        let room = limit.bytes + 1 - text.len();
+        let wanted = text.len().max(CHUNK_BYTES).min(room);
         text.reserve_exact(wanted);
         let read = reader.by_ref().take(wanted as u64).read_to_end(&mut text);
         let read = read.map_err(decode::read_failure).context(name)?;
@@ -105,7 +118,7 @@ fn split(
             done = statement.end();
         }
         text.drain(..done);
-        if !is_end && text.len() <= max_bytes {
+        if !is_end && text.len() <= limit.bytes {
             continue;
         }
 
@@ -114,10 +127,7 @@ fn split(
         return match unfinished {
             _ if !is_end => {
                 let (at, what) = unfinished.unwrap_or(Unfinished::Comment(0)).describe();
-                let limit = max_bytes >> 20;
-                let reason = format!(
-                    "the {what} that begins here does not end within the limit of {limit} MiB"
-                );
+                let reason = format!("the {what} that begins here does not end within {limit}");
                 Err(wrong(line_at(at), &reason))
             }
             None => Ok(()),
@@ -184,7 +194,8 @@ mod tests {
 
     fn pieces(reader: impl Read) -> Result<Vec<(u64, String)>> {
         let mut pieces = Vec::new();
-        split(&"dump", reader, 1 << 20, drop, |line, sql| {
+        let limit = ItemLimit { bytes: 1 << 20 };
+        split(&"dump", reader, limit, drop, |line, sql| {
             pieces.push((line, sql.to_owned()));
             Ok(())
         })?;
@@ -219,7 +230,8 @@ mod tests {
             assert_eq!(error.message, expected);
 
             let error = pieces(start.as_bytes().chain(io::repeat(b';'))).unwrap_err();
-            assert_eq!(error.message, expected + " within the limit of 1 MiB");
+            let limit = " within the limit of 1 MiB, an eighth of the memory";
+            assert_eq!(error.message, expected + limit);
         }
     }
 }
