@@ -395,6 +395,28 @@ tests:
           - exp_labels: { job: db, archive: /empty, severity: critical }
             exp_annotations: *behind
 
+  - name: a first archive that fails at once, one that it replaces, and one that goes on and fails
+    interval: 1m
+    input_series:
+      - series: 'dqlite_archive_given_up_timestamp_seconds{job="db", instance="a"}'
+        values: 0x2 150x20
+      - series: 'dqlite_archive_given_up_timestamp_seconds{job="db", instance="a", archive="/own"}'
+        values: _x3 0x20
+      - series: 'dqlite_archive_timestamp_seconds{job="db", instance="a", archive="/own"}'
+        values: _x3 170x20
+      - series: 'dqlite_archive_timestamp_seconds{job="db", instance="lost", archive="/replaced"}'
+        values: 0 60 120 stale
+      - series: 'dqlite_archive_timestamp_seconds{job="db", instance="a", archive="/continued"}'
+        values: 0+60x10 600x10
+    alert_rule_test:
+      - eval_time: 18m
+        alertname: DqliteArchiveBehind
+        exp_alerts:
+          - exp_labels: { job: db, archive: /continued, severity: critical }
+            exp_annotations: *behind
+          - exp_labels: { job: db, archive: /own, severity: critical }
+            exp_annotations: *behind
+
   - name: an archive that was forgotten while the clock was ahead
     interval: 1m
     input_series:

@@ -81,9 +81,9 @@ def test_node_has_valid_metrics_for_all_rules(tmp_path: Path) -> None:
 def test_metrics_name_the_archives_that_were_given_up(tmp_path: Path, until) -> None:
     address, admin = free_addresses(2)
 
-    def given_up() -> set[str]:
+    def given_up(time: str = "[1-9]") -> set[str]:
         with urllib.request.urlopen(f"http://{admin}/metrics") as answer:
-            series = r"^dqlite_archive_given_up_timestamp_seconds(\S*) [1-9]"
+            series = rf"^dqlite_archive_given_up_timestamp_seconds(\S*) {time}"
             return set(re.findall(series, answer.read().decode(), re.MULTILINE))
 
     def node_with(archive: Path | None) -> dqlite.Node:
@@ -92,10 +92,12 @@ def test_metrics_name_the_archives_that_were_given_up(tmp_path: Path, until) -> 
     old, new = tmp_path / "old", tmp_path / "new"
     with node_with(old) as node:
         until(lambda: node.status()["archive"]["recorded"])
-        assert given_up() == set()
+        assert given_up() == {""}
+        assert given_up(time="0$") == {f'{{archive="{old}"}}'}
 
     with node_with(new):
-        until(lambda: given_up() == {f'{{archive="{old}"}}'})
+        until(lambda: given_up() == {"", f'{{archive="{old}"}}'})
+        assert given_up(time="0$") == {f'{{archive="{new}"}}'}
 
     with node_with(None):
         command("archive", "forget", address)

@@ -72,7 +72,8 @@ def test_archive_moves_only_when_all_members_name_the_new_one(start, members, tm
 
     lead(second)
     until(lambda: "and not the cluster's archive" in run(members, "cluster", "status"))
-    assert second.status()["archive"]["given_up"] == {}
+    first_record = second.status()["archive"]["given_up"]
+    assert set(first_record) == {""}
 
     first, second, _ = start("c", "c", "c")
     lead(first)
@@ -80,4 +81,5 @@ def test_archive_moves_only_when_all_members_name_the_new_one(start, members, tm
     until(lambda: "healthy" in run(members, "cluster", "status"))
 
     lead(second)
-    until(lambda: set(second.status()["archive"]["given_up"]) == {str(tmp_path / "a")})
+    until(lambda: set(second.status()["archive"]["given_up"]) == {"", str(tmp_path / "a")})
+    assert second.status()["archive"]["given_up"][""] == first_record[""]

@@ -228,8 +228,13 @@ fn add_given_up_archives(text: &mut Text, document: &Value) {
         }
     }
 
+    // The time without a label does not hold for the cluster's own archive.
+    if let Some(recorded) = document["archive"]["recorded"].as_str() {
+        samples.push((labels(&[("archive", recorded)]), 0.0));
+    }
+
     let name = "dqlite_archive_given_up_timestamp_seconds";
-    let help = "When the cluster has left an archive. Without a label, all archives.";
+    let help = "When the cluster has left an archive. Without a label, all but its own.";
     text.add(name, "gauge", help, samples);
 }
 

@@ -154,14 +154,17 @@ groups:
 
       # An archive that was moved or forgotten counts again once somebody writes it. The clocks of
       # two leaders may differ by 60 s. An archive with the time 1 has stored nothing, so it may be
-      # newer than `dqlite archive forget`.
+      # newer than the time for all archives. That time never holds for the nodes' own archive.
       - alert: DqliteArchiveBehind
         expr: |
           time() - dqlite:archive_complete:timestamp_seconds > 300
           unless dqlite:archive_complete:timestamp_seconds
             <= dqlite:archive_given_up:timestamp_seconds + 60
-          unless (dqlite:archive_complete:timestamp_seconds > 1)
-            <= on (job) group_left () dqlite:archive_given_up:timestamp_seconds{archive=""} + 60
+          unless (
+            (dqlite:archive_complete:timestamp_seconds > 1)
+              <= on (job) group_left () dqlite:archive_given_up:timestamp_seconds{archive=""} + 60
+            unless on (job, archive) dqlite_archive_given_up_timestamp_seconds{archive!=""} == 0
+          )
         labels:
           severity: critical
         annotations:

@@ -21,7 +21,7 @@ pub(crate) struct ArchivePlaces {
     /// That of the table, when this node has last read it as the leader.
     pub(crate) recorded: Option<String>,
     /// When the cluster has left each former archive, in seconds since 1970. The empty place has
-    /// the time of `dqlite archive forget`.
+    /// the time of `dqlite archive forget`, or that of the first record.
     pub(crate) given_up: BTreeMap<String, i64>,
     /// At that time, the cluster had not been archived since it had left its former address.
     #[serde(skip)]
@@ -52,6 +52,9 @@ pub(crate) fn read_given_up(store: &Store) -> Result<BTreeMap<String, i64>, Erro
 }
 
 /// Commits the place, or that there is none, and gives up the former place. Only a leader can.
+///
+/// A cluster without a record gives up all other places. It may replace a separate archiver, or
+/// come from a restore, which does not bring the record of the original.
 pub(crate) fn write(store: &Store, place: Option<&str>, now_s: u64) -> Result<(), Error> {
     let replace = match place {
         Some(place) => {
@@ -68,6 +71,8 @@ pub(crate) fn write(store: &Store, place: Option<&str>, now_s: u64) -> Result<()
         "CREATE TABLE IF NOT EXISTS archive (place);
          CREATE TABLE IF NOT EXISTS given_up_archives (place UNIQUE, time);
          REPLACE INTO given_up_archives SELECT place, {now_s} FROM archive;
+         REPLACE INTO given_up_archives SELECT '{ALL_PLACES}', {now_s}
+             WHERE NOT EXISTS (SELECT 1 FROM archive);
          DELETE FROM archive;
          {replace};
          DELETE FROM given_up_archives WHERE rowid NOT IN (
