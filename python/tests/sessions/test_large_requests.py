@@ -66,6 +66,29 @@ def test_uploads_wait_while_the_holder_of_the_lock_sends_its_own(small):
         assert memory_of(small, "VmHWM") - before < LIMIT
 
 
+def test_uploads_that_wait_for_a_lock_stop_neither_reads_nor_other_databases(small):
+    def upload(_):
+        with dqlite.connect(small.url("a"), busy_timeout=3600, timeout=3600) as conn:
+            return conn.execute("UPDATE t SET x = length(?)", [bytes(MIB - 1000)]).rowcount
+
+    with dqlite.connect(small.url("a")) as holder, ThreadPoolExecutor(8) as pool:
+        with holder.transaction("immediate"):
+            holder.execute("INSERT INTO t VALUES (0)")
+            before = memory_of(small, "RssAnon")
+            uploads = pool.map(upload, range(8))
+            while memory_of(small, "RssAnon") < before + 3 * MIB:
+                time.sleep(0.01)
+
+            # Without a busy timeout, a request that gets no turn fails.
+            with dqlite.connect(small.url("b"), busy_timeout=0) as other:
+                other.execute("CREATE TABLE t (x)")
+                other.execute("INSERT INTO t VALUES (?)", [bytes(3 * MIB // 2)])
+            with dqlite.connect(small.url("a"), busy_timeout=0) as reader:
+                assert reader.fetchval("SELECT length(?)", [bytes(300_000)]) == 300_000
+
+        assert list(uploads) == [1] * 8
+
+
 def test_stalled_sender_loses_its_share_and_keeps_its_connection(small):
     host, port = small.nodes[0].address.rsplit(":", 1)
     sql = b"INSERT INTO t VALUES (1) -- " + b"x" * len(FILE)

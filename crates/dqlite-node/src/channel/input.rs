@@ -5,8 +5,10 @@ use dqlite_proto::{Failure, Header, RequestKind};
 pub(super) const HEADER_BYTES: usize = 8;
 /// The size of the buffer while requests are small.
 const SMALL_BYTES: usize = 4 << 10;
-/// A larger buffer is freed when it is empty.
-pub(super) const KEPT_BYTES: usize = 256 << 10;
+/// A larger request needs a share of a budget, and a larger buffer is freed when it is empty.
+pub(super) const LARGE_BYTES: usize = 256 << 10;
+/// A connection keeps no larger buffer while it waits for a request. No budget counts these.
+pub(super) const KEPT_BYTES: usize = 16 << 10;
 
 /// A complete request.
 #[derive(Debug, Default)]
@@ -73,7 +75,7 @@ impl Input {
 
     /// Room for more bytes. It grows with what has arrived, not with what a header announces.
     pub(super) fn room(&mut self) -> &mut [u8] {
-        self.shrink();
+        self.shrink(LARGE_BYTES);
         if self.end == self.buffer.len() {
             self.buffer.copy_within(self.start..self.end, 0);
             (self.start, self.end) = (0, self.end - self.start);
@@ -85,15 +87,15 @@ impl Input {
         &mut self.buffer[self.end..]
     }
 
-    /// Frees a large buffer that is empty. Returns true if the buffer is small now.
-    pub(super) fn shrink(&mut self) -> bool {
+    /// Frees an empty buffer of more than `most_bytes`. Returns true if it has no more now.
+    pub(super) fn shrink(&mut self, most_bytes: usize) -> bool {
         if self.start == self.end {
             (self.start, self.end) = (0, 0);
-            if self.buffer.len() > KEPT_BYTES {
+            if self.buffer.len() > most_bytes {
                 self.buffer = Vec::new();
             }
         }
-        self.buffer.len() <= KEPT_BYTES
+        self.buffer.len() <= most_bytes
     }
 
     pub(super) const fn filled(&mut self, bytes: usize) {
@@ -231,6 +233,21 @@ mod tests {
                 assert_eq!(request.body, vec![kind.0; words as usize * 8]);
             }
             assert!(!input.take(&mut request));
+        }
+    }
+
+    #[test]
+    fn buffers_outlast_only_small_requests() {
+        for (words, is_kept) in [(1000, true), (30_000, false)] {
+            let (mut input, mut request) = (Input::default(), Request::default());
+            feed(&mut input, &[RequestKind::EXEC], words, 777);
+            input.shrink(KEPT_BYTES);
+            assert!(input.take(&mut request));
+
+            request.release();
+            input.shrink(KEPT_BYTES);
+            assert_eq!(request.body.capacity() > 0, is_kept);
+            assert_eq!(input.buffer.capacity() > 0, is_kept);
         }
     }
 

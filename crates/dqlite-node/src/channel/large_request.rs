@@ -9,14 +9,14 @@ use std::time::{Duration, Instant};
 
 use dqlite_proto::{Code, Failure, Header, RequestKind};
 
-use super::input::KEPT_BYTES;
+use super::input::LARGE_BYTES;
 use super::{ClientState, Closed, Request, State, Wait};
 use crate::resources::memory_budget::{MemoryBudget, Need};
 use crate::resources::request_budget::Share;
 use crate::status::counters::RefusalReason;
 
 /// A request asks for its share when this much has arrived. A header alone holds nothing.
-const START_BYTES: usize = KEPT_BYTES / 2;
+const START_BYTES: usize = LARGE_BYTES / 2;
 /// The system of a client ends a connection whose window is closed for 12 s.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A waiting request notices a kill or a lost client within this time.
@@ -41,7 +41,7 @@ impl State {
     /// The header of the next request, if [`Self::receive_large`] must receive it now.
     pub(super) fn large_request(&self) -> Option<Header> {
         let header = self.input.header()?;
-        let is_large = header.body_bytes() > KEPT_BYTES as u64;
+        let is_large = header.body_bytes() > LARGE_BYTES as u64;
         (is_large && self.input.unread().len() >= START_BYTES).then_some(header)
     }
 
@@ -104,7 +104,8 @@ impl State {
         };
 
         // The buffer grows by doubling.
-        let mut share = memory.requests.read_ahead.ask_for(2 * most_bytes as u64);
+        let bytes = 2 * most_bytes as u64;
+        let mut share = memory.requests.read_ahead.ask_for(bytes, None);
         self.read_ahead = share.wait(Duration::ZERO).then_some(share);
         self.read_ahead.is_some()
     }
@@ -126,14 +127,13 @@ impl State {
             .lock
             .as_ref()
             .is_some_and(|it| it.position() == Some(0));
-        let budget = if has_lock || RequestKind(header.kind) == RequestKind::RESTORE {
-            &memory.requests.of_lock_holders
+        let mut share = if has_lock || RequestKind(header.kind) == RequestKind::RESTORE {
+            memory.requests.of_lock_holders.ask_for(bytes, None)
         } else {
-            &memory.requests.common
+            memory.requests.common.ask_for(bytes, self.database.clone())
         };
 
         let deadline = Instant::now() + WAIT_TIMEOUT;
-        let mut share = budget.ask_for(bytes);
         loop {
             if share.wait(CHECK_INTERVAL) {
                 if has_room(memory, bytes, COPIES) {
@@ -207,10 +207,11 @@ impl Shortage {
             Self::Timeout => (
                 Code::BUSY,
                 format!(
-                    "has waited {} s while other work held",
+                    "has waited {} s behind other large work, which may wait for a write lock and \
+                     gets only a part of",
                     WAIT_TIMEOUT.as_secs()
                 ),
-                "try again, send fewer large requests at once",
+                "try again, keep write transactions short, send fewer large requests at once",
             ),
             Self::SlowSender => (
                 Code::BUSY,

@@ -32,7 +32,7 @@ use dqlite_store::LockProbe;
 use parking_lot::Mutex;
 
 use self::busy_poll::{BusyPoll, LastActive};
-use self::input::{Input, KEPT_BYTES};
+use self::input::{Input, KEPT_BYTES, LARGE_BYTES};
 use self::keepalive::{Guard, Holders};
 use self::line::Line;
 use self::reader::{CHECK_INTERVAL, LARGE_REPLY_BYTES, SlowReader};
@@ -165,6 +165,8 @@ struct State {
     output: Vec<u8>,
     /// `None` until the node has a replica.
     memory: Option<Arc<MemoryBudget>>,
+    /// `None` until the client has opened one.
+    database: Option<Arc<str>>,
     /// The memory of the current request, if that is large.
     share: Option<Share>,
     /// The memory of `input`, while that is large.
@@ -222,6 +224,7 @@ impl Channel {
             input: Input::default(),
             output: Vec::new(),
             memory: None,
+            database: None,
             share: None,
             read_ahead: None,
             request_begun: now,
@@ -261,9 +264,11 @@ impl Channel {
         self.state.lock().memory = Some(Arc::clone(memory));
     }
 
-    /// Lets the channel see whether a slow reader keeps writers waiting.
-    pub(crate) fn watch_lock(&self, lock: Option<LockProbe>) {
-        self.state.lock().lock = lock;
+    /// Tells the channel which write lock its large requests may wait for, and lets it see whether
+    /// a slow reader keeps writers waiting.
+    pub(crate) fn watch_lock(&self, database: &str, lock: Option<LockProbe>) {
+        let mut state = self.state.lock();
+        (state.database, state.lock) = (Some(database.into()), lock);
     }
 
     /// What another thread needs to end the running statement or the connection.
@@ -308,6 +313,7 @@ impl Channel {
                 state.receive_large(header, request, client)?;
             } else if !state.input.take(request) {
                 state.flush()?;
+                state.shrink_buffers();
                 state.wait_for_input(client)?;
                 state.check_size()?;
                 continue;
@@ -433,8 +439,16 @@ impl State {
     /// Returns the memory of the last request to its budgets.
     fn release_memory(&mut self) {
         self.share = None;
-        if self.read_ahead.is_some() && self.input.shrink() {
+        if self.read_ahead.is_some() && self.input.shrink(LARGE_BYTES) {
             self.read_ahead = None;
+        }
+    }
+
+    /// Call this before a wait for the client, which may stay idle for days.
+    fn shrink_buffers(&mut self) {
+        self.input.shrink(KEPT_BYTES);
+        if self.output.is_empty() && self.output.capacity() > KEPT_BYTES {
+            self.output = Vec::new();
         }
     }
 
@@ -455,7 +469,7 @@ impl State {
     fn flush(&mut self) -> Result<(), Closed> {
         let mut output = std::mem::take(&mut self.output);
         let written = self.write(&output);
-        if output.capacity() <= KEPT_BYTES {
+        if output.capacity() <= LARGE_BYTES {
             output.clear();
             self.output = output;
         }

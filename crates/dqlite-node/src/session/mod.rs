@@ -118,7 +118,7 @@ impl SessionSettings {
         let interrupt = Arc::clone(channel);
         let opened = Connection::open(&replica.store, name, access, busy_timeout, interrupt);
         let connection = opened.map_err(|error| failures::of_store(error, replica))?;
-        channel.watch_lock(connection.lock_probe());
+        channel.watch_lock(name, connection.lock_probe());
         feed::prepare(&connection).map_err(failures::of_sqlite)?;
         drop_table::announce(&connection).map_err(failures::of_sqlite)?;
         Ok(connection)
