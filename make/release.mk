@@ -102,7 +102,7 @@ $(SUITES)/desktop-rust/bin/cargo:
 	command -v micromamba >/dev/null || { echo "install micromamba, or name a Rust that has the targets \
 	aarch64-apple-darwin and x86_64-pc-windows-msvc with DESKTOP_RUST=DIRECTORY" >&2; exit 1; }
 	$(STAGE) "download of Rust" micromamba create -y -p $(SUITES)/desktop-rust -c conda-forge --no-deps \
-	  {rust,rust-src,rust-std-{$$(rustc --print host-tuple),aarch64-apple-darwin,x86_64-pc-windows-msvc}}=1.96.0
+	  {rust,rust-src,rust-std-{$$(rustc --print host-tuple),aarch64-apple-darwin,x86_64-pc-windows-msvc}}=1.100
 
 .PHONY: test-wine
 WINDOWS_PYTHON ?= $(SUITES)/windows-python

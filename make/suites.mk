@@ -105,7 +105,7 @@ test-hrana: build $(HRANA)/.installed ## @libsql/client and Drizzle on SQL over 
 	  $(BIN)/pytest -p no:cacheprovider $(if $(ALL),,-m "not full") tests/suites/hrana
 
 $(HRANA)/.installed: $(addprefix tests/suites/hrana/,package.json package-lock.json requirements.txt) | $(BIN)/.test-tools
-	command -v npm >/dev/null || $(STAGE) Node.js $(APT_INSTALL) nodejs npm
+	command -v npm >/dev/null || { echo "install Node.js 26" >&2; exit 1; }
 	rm -rf $(@D)
 	install -D -m 644 -t $(@D) $^
 	$(STAGE) "download of the JavaScript clients" npm ci --prefix $(@D) --ignore-scripts --no-audit --no-fund $(if $(ALL),,--omit=dev)

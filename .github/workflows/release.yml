@@ -16,7 +16,7 @@ defaults:
 jobs:
   build:
     runs-on: ubuntu-24.04
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     timeout-minutes: 180
     steps:
       - uses: actions/checkout@v4
@@ -47,7 +47,7 @@ jobs:
     timeout-minutes: 60
     env:
       LIBSQLITE3_FLAGS: -DSQLITE_ENABLE_DBPAGE_VTAB -DSQLITE_ENABLE_MATH_FUNCTIONS
-      RUSTUP_TOOLCHAIN: "1.95"
+      RUSTUP_TOOLCHAIN: "1.100"
       TARGET: ${{ matrix.target }}
     steps:
       - uses: actions/checkout@v4
@@ -125,7 +125,7 @@ jobs:
     needs: [try, desktop]
     if: vars.PUBLISH_CRATES == 'true'
     runs-on: ubuntu-24.04
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     # The first release waits about two hours for the registry. A second run of this job resumes.
     timeout-minutes: 300
     steps:

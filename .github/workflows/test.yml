@@ -22,7 +22,7 @@ jobs:
     runs-on: ubuntu-24.04
     container:
       # The checks need Debian 12 and root.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Tests mount file systems in namespaces, and need a process 1 that reaps orphans.
       options: --privileged --init
     timeout-minutes: 120
@@ -34,7 +34,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@v4
         with:
-          node-version: 22
+          node-version: 26
       # .ci/run takes cargo-deny and its Pythons from conda-forge.
       - uses: mamba-org/setup-micromamba@v2
         with:

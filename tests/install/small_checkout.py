@@ -21,7 +21,7 @@ members = ["crates/*"]
 [workspace.package]
 version = "0.0.0"
 edition = "2024"
-rust-version = "1.95"
+rust-version = "1.100"
 keywords = []
 categories = []
 readme = "README.md"

@@ -111,7 +111,7 @@ fn decompress(name: &str, body: &[u8]) -> Result<Vec<u8>> {
     if size / MAX_RATIO > block.len() {
         return Err(corrupt(name, "its size is wrong"));
     }
-    lz4_flex::decompress(block, size).map_err(|error| corrupt(name, error))
+    lz4_flex::block::decompress(block, size).map_err(|error| corrupt(name, error))
 }
 
 fn checksum(name: &str, bytes: &[u8]) -> [u8; 8] {

@@ -321,6 +321,10 @@ impl Own {
 }
 
 /// An explicit provider. The process default panics if two providers are linked.
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum key exchange, but aws-lc is a large C library for all users"
+)]
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
     Arc::clone(PROVIDER.get_or_init(|| Arc::new(rustls::crypto::ring::default_provider())))

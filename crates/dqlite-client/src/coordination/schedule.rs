@@ -106,7 +106,7 @@ impl<'a> Times<'a> {
 
 #[cfg(feature = "cron")]
 fn next_match(expression: &str, zone: &str, after: i64) -> Result<i64, String> {
-    use cron_jiff::{Timestamp, tz::TimeZone};
+    use jiff::{Timestamp, tz::TimeZone};
     use croner::parser::{CronParser, FixedTimeRule, Year};
 
     let parser = CronParser::builder()
@@ -134,7 +134,7 @@ fn next_match(_expression: &str, _zone: &str, _after: i64) -> Result<i64, String
 #[cfg(test)]
 #[cfg(feature = "cron")]
 mod tests {
-    use cron_jiff::Timestamp;
+    use jiff::Timestamp;
 
     use super::*;
 

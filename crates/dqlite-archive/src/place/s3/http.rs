@@ -205,6 +205,7 @@ fn tls_config() -> Result<rustls::ClientConfig, Failure> {
     };
     let mut roots = rustls::RootCertStore::empty();
     roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).flatten());
+    #[expect(deprecated, reason = "the provider of dqlite-tls")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     Ok(rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?

@@ -129,6 +129,7 @@ fn by_rustls(
     version: &'static rustls::SupportedProtocolVersion,
     issued: &dqlite_testkit::certificates::Issued,
 ) -> (Vec<u8>, String) {
+    #[expect(deprecated, reason = "the provider of dqlite-tls")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut roots = rustls::RootCertStore::empty();
     let ca = CertificateDer::from_pem_slice(cluster.signer.pem().as_bytes()).unwrap();

@@ -32,7 +32,7 @@ impl ToParam for DateTime {
 
 impl ToParam for Timestamp {
     fn to_param(&self) -> Result<Bound<'_>> {
-        let utc = self.to_zoned(jiff::tz::TimeZone::UTC).datetime();
+        let utc = self.to_zoned_datetime(jiff::tz::TimeZone::UTC).datetime();
         Ok(Value::Text(format!("{} {}+00:00", utc.date(), utc.time())).into())
     }
 }
@@ -72,7 +72,7 @@ impl FromValue for Timestamp {
             // CURRENT_TIMESTAMP and datetime('now') write UTC without an offset.
             value => text(value)?.parse().ok().or_else(|| {
                 let time = DateTime::from_value(value)?;
-                let utc = time.to_zoned(jiff::tz::TimeZone::UTC).ok()?;
+                let utc = time.to_zoned_datetime(jiff::tz::TimeZone::UTC).ok()?;
                 Some(utc.timestamp())
             }),
         }
