@@ -154,7 +154,8 @@ impl Extent {
 
 impl Contents {
     pub(crate) fn page(&self, slot: u32) -> Option<&[u8]> {
-        self.pages.chunks_exact(PAGE_BYTES).nth(slot as usize)
+        let (pages, _) = self.pages.as_chunks::<PAGE_BYTES>();
+        Some(pages.get(slot as usize)?)
     }
 
     pub(crate) fn encode(self) -> Vec<u8> {

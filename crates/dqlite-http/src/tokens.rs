@@ -108,7 +108,7 @@ impl Client {
         Ok(Self {
             key: Key {
                 database: database.to_owned(),
-                token: token.map(|it| Arc::clone(&it.token)).unwrap_or_default(),
+                token: token.map_or_default(|it| Arc::clone(&it.token)),
             },
             credential: token.map(|it| it.peer.clone()),
             address: address.to_owned(),

@@ -16,6 +16,11 @@
 //! | `errors` | exceptions |
 //! | `gil` | releasing and taking the GIL, also while the interpreter exits |
 
+#![expect(
+    clippy::used_underscore_items,
+    reason = "the macros of PyO3 call private names of Python"
+)]
+
 mod cluster;
 mod drivers;
 mod errors;

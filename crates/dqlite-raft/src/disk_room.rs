@@ -85,7 +85,7 @@ impl Default for DiskRoom {
 
 fn encode_size(bytes: u64) -> u64 {
     let kibibytes = bytes >> 10;
-    let significant_bits = u64::BITS - kibibytes.leading_zeros();
+    let significant_bits = kibibytes.bit_width();
     let exponent = significant_bits.saturating_sub(MANTISSA_BITS);
 
     let code = u64::from(exponent) << MANTISSA_BITS | kibibytes >> exponent;

@@ -1,5 +1,10 @@
 //! Archives a model of a cluster into memory, with failures at every step, and restores each point.
 
+#![expect(
+    clippy::manual_assert_eq,
+    reason = "a failure would print whole databases"
+)]
+
 mod clocks;
 mod damage;
 mod last_check;

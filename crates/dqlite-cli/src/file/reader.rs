@@ -16,7 +16,7 @@ pub(crate) trait Reader {
     fn text_rows<const N: usize>(&mut self, sql: &str) -> Result<Vec<[String; N]>> {
         let mut rows = Vec::new();
         self.each_row(sql, &mut |row| {
-            let value = |at| row.get(at).copied().map(text).unwrap_or_default();
+            let value = |at| row.get(at).copied().map_or_default(text);
             rows.push(std::array::from_fn(value));
             Ok(())
         })?;

@@ -232,7 +232,7 @@ fn execute(transaction: &mut Transaction<'_>, statement: &Statement<'_>) -> Resu
 fn last_word(statement: &Statement<'_>) -> String {
     let words = Tokens::new(statement.text)
         .filter(|token| token.kind != TokenKind::Comment && !matches!(token.text, b";" | b")"));
-    let word = words.last().map(|token| token.text).unwrap_or_default();
+    let word = words.last().map_or_default(|token| token.text);
     let word = String::from_utf8_lossy(word).to_ascii_lowercase();
     word.trim_matches(['"', '`', '[', ']', '\'']).to_owned()
 }

@@ -2,7 +2,6 @@
 //!
 //! The session of the statement is busy, so a second connection finds it in the node's list.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::io::{self, Write as _};
 use std::time::{Duration, Instant};
@@ -42,9 +41,9 @@ impl<'c> ProgressLine<'c> {
     }
 
     /// Updates the line until the future is dropped.
-    pub(super) async fn show(mut self) -> Infallible {
+    pub(super) async fn show(mut self) -> ! {
         let Some(config) = self.config else {
-            return pending().await;
+            pending::<!>().await
         };
         let started = Instant::now();
         sleep(DELAY).await;

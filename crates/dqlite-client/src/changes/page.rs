@@ -64,7 +64,7 @@ fn transactions(rows: &[LogRow]) -> impl Iterator<Item = &[LogRow]> {
 }
 
 fn set(rows: &[LogRow]) -> Result<ChangeSet> {
-    let (id, tag, time_ms) = rows.last().map(|it| (it.0, it.1, it.2)).unwrap_or_default();
+    let (id, tag, time_ms) = rows.last().map_or_default(|it| (it.0, it.1, it.2));
     let time = UNIX_EPOCH.checked_add(Duration::from_millis(time_ms.unsigned_abs()));
     let mut set = ChangeSet {
         cursor: Cursor::new(id, tag),

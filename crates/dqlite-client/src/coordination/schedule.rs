@@ -106,8 +106,8 @@ impl<'a> Times<'a> {
 
 #[cfg(feature = "cron")]
 fn next_match(expression: &str, zone: &str, after: i64) -> Result<i64, String> {
-    use jiff::{Timestamp, tz::TimeZone};
     use croner::parser::{CronParser, FixedTimeRule, Year};
+    use jiff::{Timestamp, tz::TimeZone};
 
     let parser = CronParser::builder()
         .year(Year::Disallowed)

@@ -103,7 +103,7 @@ struct Checksum {
 impl Checksum {
     fn add(&mut self, bytes: &[u8]) {
         let [mut first, mut second] = self.words;
-        for pair in bytes.chunks_exact(8) {
+        for pair in bytes.as_chunks::<8>().0 {
             let mut words = [read_u32(pair, 0), read_u32(pair, 4)];
             if !self.is_big_endian {
                 words = words.map(u32::swap_bytes);
@@ -116,6 +116,7 @@ impl Checksum {
 }
 
 /// Reads a big-endian integer from an SQLite file; 0 beyond its end.
+#[expect(clippy::big_endian_bytes, reason = "SQLite defines its files")]
 pub(super) fn read_u32(bytes: &[u8], at: usize) -> u32 {
     let word = bytes.get(at..).and_then(|bytes| bytes.first_chunk());
     word.copied().map_or(0, u32::from_be_bytes)

@@ -216,7 +216,7 @@ impl Pages {
         let leads = leader
             .as_ref()
             .is_some_and(|(id, _)| *id == self.state.id());
-        let address = leader.map(|(_, address)| address).unwrap_or_default();
+        let address = leader.map_or_default(|(_, address)| address);
         let mut page = text(status_of(leads), format!("{address}\n"));
         if let Ok(value) = HeaderValue::from_str(&address)
             && !address.is_empty()

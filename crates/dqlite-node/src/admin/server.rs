@@ -134,7 +134,7 @@ impl Server {
     /// A listener with TLS also speaks plain HTTP, because many probes can do nothing else.
     async fn connection(&self, stream: TcpStream, kind: ConnectionKind) {
         let from = stream.peer_addr().ok();
-        let client = from.map(|it| it.to_string()).unwrap_or_default();
+        let client = from.map_or_default(|it| it.to_string());
         let Some(tls) = self.access.tls() else {
             return self
                 .requests(stream, || Transport::Plain, kind, &client)

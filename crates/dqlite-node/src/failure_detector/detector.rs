@@ -46,7 +46,7 @@ impl Detector {
                 .map(|silence| (silence.since, silence.explained_until))
                 .filter(|(since, until)| until > since),
             skipped: times.election * 2 * u32::from(step == Some(Step::SkipTimeout)),
-            ask: silence.map(|silence| silence.ask).unwrap_or_default(),
+            ask: silence.map_or_default(|silence| silence.ask),
             next: self.election.map_or(next, |it| it.due.min(next)),
         }
     }

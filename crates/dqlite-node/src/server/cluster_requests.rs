@@ -145,9 +145,7 @@ impl<'a> Client<'a> {
             orders,
             line,
             lock: connection.and_then(Connection::lock_probe),
-            progress: connection
-                .map(Connection::progress_probe)
-                .unwrap_or_default(),
+            progress: connection.map_or_default(Connection::progress_probe),
         };
         self.shared.state.sessions.add(info, handles)
     }

@@ -108,7 +108,7 @@ pub(crate) fn document(
     all.insert("http".to_owned(), state.http.to_json());
     all.insert("process".to_owned(), process(replica));
     all.insert("raft".to_owned(), replica.map(raft).into());
-    let rivals = replica.map(rivals).unwrap_or_default();
+    let rivals = replica.map_or_default(rivals);
     all.insert("diverged_from".to_owned(), rivals.into());
     let reads = replica.map(|replica| replica.reads.to_json(&replica.raft));
     all.insert("reads".to_owned(), reads.into());

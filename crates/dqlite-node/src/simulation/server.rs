@@ -105,7 +105,7 @@ impl Server {
 
     pub(super) fn status(&self) -> Status {
         let process = self.process.as_ref();
-        process.map(|it| it.raft.status()).unwrap_or_default()
+        process.map_or_default(|it| it.raft.status())
     }
 
     /// The members in its log.

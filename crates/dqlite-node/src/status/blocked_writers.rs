@@ -46,8 +46,7 @@ fn text(Blocker { holder, waited }: &Blocker) -> String {
     let name = holder
         .application
         .as_ref()
-        .map(|it| format!("{it:?} at "))
-        .unwrap_or_default();
+        .map_or_default(|it| format!("{it:?} at "));
     // An operator must see that a kill would throw away the work of a migration.
     let progress = describe_progress(holder).map(|it| format!(", {it}"));
     let progress = progress.unwrap_or_default();

@@ -76,9 +76,7 @@ impl Configuration {
 impl RaftLog {
     pub(super) fn of<T>(loaded: &Loaded<T>) -> Self {
         let snapshot = loaded.snapshot.as_ref();
-        let base = snapshot
-            .map(|it| it.description.clone())
-            .unwrap_or_default();
+        let base = snapshot.map_or_default(|it| it.description.clone());
         let end = loaded.end();
         let mut log = Self {
             snapshot: snapshot.map(|it| it.name.data()),

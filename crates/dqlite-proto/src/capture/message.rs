@@ -87,7 +87,7 @@ impl Message<'_> {
             Standard(_) if let Some(state) = &self.state => {
                 state.fields().map(|(name, n)| number(name, n)).into()
             }
-            Standard(_) => self.call.as_ref().map(of_call).unwrap_or_default(),
+            Standard(_) => self.call.as_ref().map_or_default(of_call),
             Extension(_, request) => of_request(request),
             AnyItem::LogPosition(it) => it.fields().map(|(name, n)| number(name, n)).into(),
         }

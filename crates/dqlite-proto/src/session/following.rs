@@ -201,7 +201,7 @@ impl Session {
 
         if counters.is_some() || ends_set_up || (needs_state && self.first_resume().is_none()) {
             let [present, last_insert_id, changes, total_changes] =
-                counters.map(Counters::to_words).unwrap_or_default();
+                counters.map_or_default(Counters::to_words);
             let resume = AnyRequest::Resume {
                 present: present | if ends_set_up { ENDS_SET_UP } else { 0 },
                 last_insert_id,

@@ -267,7 +267,7 @@ impl Grantor {
         let is_new_tenure = known.as_ref().is_none_or(|it| it.tenure != tenure);
 
         // The conduct outlasts a tenure. Otherwise a member could restart to end its refusal.
-        let mut conduct = known.map(|it| it.conduct).unwrap_or_default();
+        let mut conduct = known.map_or_default(|it| it.conduct);
         if is_new_tenure {
             conduct.begin(received);
         }

@@ -89,7 +89,7 @@ impl Message {
         let (kind, header) = (preamble[0], numbers(&read(preamble[1])?));
         let data = read(match kind {
             ENTRIES => {
-                let entries = header[5..].chunks_exact(2);
+                let entries = header[5..].as_chunks::<2>().0.iter();
                 let count = usize::try_from(header[4]).unwrap();
                 entries.take(count).map(|entry| entry[1] >> 32).sum()
             }

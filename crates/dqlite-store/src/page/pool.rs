@@ -232,6 +232,6 @@ mod tests {
         let before: BTreeSet<_> = addresses(&buffers);
         lock(&pool.free).extend(buffers);
         pool.release(PAGE_BYTES, |_| ());
-        assert!(before == addresses(&take_filled(&pool, count)));
+        assert_eq!(before, addresses(&take_filled(&pool, count)));
     }
 }

@@ -97,8 +97,7 @@ impl fmt::Display for Report {
             .outages
             .values()
             .next()
-            .map(|(_, longest)| longest.keys().copied().collect())
-            .unwrap_or_default();
+            .map_or_default(|(_, longest)| longest.keys().copied().collect());
         writeln!(
             f,
             "longest time in which one client wrote nothing, in seconds:"

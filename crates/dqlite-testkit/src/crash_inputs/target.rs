@@ -372,6 +372,5 @@ fn last(node: &StockNode) -> String {
         .lines()
         .rev()
         .find(|line| line.contains("ssertion") || line.contains("(): invalid"));
-    line.map(|line| format!(": {}", line.trim()))
-        .unwrap_or_default()
+    line.map_or_default(|line| format!(": {}", line.trim()))
 }

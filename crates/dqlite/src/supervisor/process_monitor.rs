@@ -158,10 +158,7 @@ impl<'a> ProcessMonitor<'a> {
                 } else {
                     exit
                 };
-                self.report.suspects = self
-                    .in_flight
-                    .map(|record| record.read())
-                    .unwrap_or_default();
+                self.report.suspects = self.in_flight.map_or_default(|record| record.read());
                 return self.report;
             }
             let now = Instant::now();

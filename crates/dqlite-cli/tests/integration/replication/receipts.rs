@@ -21,7 +21,7 @@ struct Resumed {
 impl Resumed {
     fn open(address: &str, counters: Option<Counters>) -> Self {
         let [present, last_insert_id, changes, total_changes] =
-            counters.map(Counters::to_words).unwrap_or_default();
+            counters.map_or_default(Counters::to_words);
         let resume = AnyRequest::Resume {
             present,
             last_insert_id,

@@ -262,7 +262,7 @@ mod tests {
         let error = plan(&[one.clone(), foreign]).unwrap_err();
         assert!(matches!(error, PlanError::DifferentClusters(..)), "{error}");
         let mut recovered = directory(9, 3, (3, 12), 7);
-        recovered.log.configuration.members.truncate(0);
+        recovered.log.configuration.members.clear();
         let mut old = one.clone();
         old.log.configuration.members.truncate(2);
         let error = plan(&[old, recovered]).unwrap_err();

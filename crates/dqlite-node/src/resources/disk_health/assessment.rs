@@ -157,7 +157,7 @@ impl Evidence {
 
     fn stall(&self, now: Instant) -> Option<Duration> {
         let age = |since| now.saturating_duration_since(since);
-        let testing = self.testing_since.map(age).unwrap_or_default();
+        let testing = self.testing_since.map_or_default(age);
         let Some(PendingWrite { since, bytes }) = self.writes.pending else {
             return (testing >= STALL_TIMEOUT).then_some(testing);
         };

@@ -189,7 +189,7 @@ impl Session<'_> {
             .query(&statement.sql, &params.collect::<Vec<_>>())
             .await?;
         let numbers = |row: &Row| (0..statement.columns).map(|at| row.get(at)).collect();
-        Ok(rows.first().map(numbers).unwrap_or_default())
+        Ok(rows.first().map_or_default(numbers))
     }
 
     /// Begins a transaction with a write that only the holder of a row can make. Returns false,

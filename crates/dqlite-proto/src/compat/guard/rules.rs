@@ -280,7 +280,7 @@ fn has_rare(text: &[u8]) -> bool {
     const LETTER_CASE: u64 = 0x20 * EACH;
     let rare = |word: &[u8; WORD]| {
         let word = u64::from_le_bytes(*word) | LETTER_CASE;
-        let [semicolon, g, z] = [b';', b'g', b'z'].map(|byte| u64::from(byte).wrapping_mul(EACH));
+        let [semicolon, g, z] = b";gz".map(|byte| u64::from(byte).wrapping_mul(EACH));
         zero_bytes(word ^ semicolon) | zero_bytes(word ^ g) | zero_bytes(word ^ z) != 0
     };
     // The last eight bytes overlap those before them. Shorter texts are left to the caller.
