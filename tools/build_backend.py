@@ -169,8 +169,8 @@ def _say(text: str) -> None:
 def _check_cargo() -> None:
     if shutil.which("cargo") is None:
         sys.exit(
-            "dqlite: building from source needs Rust 1.100 or newer, and there is no cargo in PATH. "
-            "Install Rust, or install a wheel of dqlite, which needs no compiler."
+            "dqlite: building from source needs Rust 1.100 or newer, and there is no cargo in "
+            "PATH. Install Rust, or install a wheel of dqlite, which needs no compiler."
         )
 
 
