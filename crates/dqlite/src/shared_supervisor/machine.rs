@@ -442,11 +442,11 @@ fn first_settings(first: &Join) -> Settings {
 
     // Another worker may have started this process, and have a newer version.
     let of_supervisor = with_own_executable(own.clone());
-    if first.program.is_none() || of_supervisor.is_newer_than(&own) {
+    if of_supervisor.is_newer_than(&own) {
         own = of_supervisor;
     }
 
-    let Some(inherited) = first.program.as_ref().and_then(|it| it.inherited.clone()) else {
+    let Some(inherited) = first.program.inherited.clone() else {
         return own;
     };
     if inherited.is_newer_than(&own) && is_lasting(&inherited.executable) {

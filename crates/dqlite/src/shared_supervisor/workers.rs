@@ -104,13 +104,12 @@ impl Workers {
     /// Adds a worker. A starting one learns the node's state only from [`admit`](Self::admit).
     pub(super) fn add(&mut self, run: &NodeRun, id: u64, stream: UnixStream, join: &Join) {
         let linger = SharingOptions::read_checked(&join.options).shared_linger;
-        let program = join.program.as_ref();
         let mut worker = Worker {
             stream,
             parent: Pid::from_raw(join.parent),
             linger: Duration::try_from_secs_f64(linger).unwrap_or_default(),
             settings: join.settings(),
-            is_in_service: program.is_none_or(|it| it.service == self.service),
+            is_in_service: join.program.service == self.service,
             standing: Standing::Waiting,
             failure: None,
             logged: BTreeSet::new(),
@@ -118,7 +117,7 @@ impl Workers {
         self.note_change(&worker.settings);
 
         worker.send(&ToWorker::Settings(run.settings().clone()));
-        if !program.is_some_and(|it| it.is_starting) {
+        if !join.program.is_starting {
             worker.standing = Standing::Started;
             worker.send(&ToWorker::Joined(self.state.clone()));
         }

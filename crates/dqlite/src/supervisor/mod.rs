@@ -12,7 +12,6 @@
 //! For a `shared` node, another process does this work, and the thread is a [`Worker`].
 
 mod child_process;
-mod compat;
 mod in_flight_record;
 pub(crate) mod open_executable;
 mod process_monitor;

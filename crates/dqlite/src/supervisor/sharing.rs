@@ -41,16 +41,12 @@ const IMPLIED_BY_PYTHON: [&str; 2] = ["busy_timeout_ms", "network_latency_ms"];
 pub(crate) struct Join {
     /// All options.
     pub(crate) options: Options,
-    /// What has changed at runtime, as far as this worker knows. It is no part of `options`,
-    /// because the supervisor of an earlier release refuses a worker with another `tls_revoked`.
-    #[serde(default)]
+    /// What has changed at runtime, as far as this worker knows.
     pub(crate) kept_options: Options,
     pub(crate) app: App,
     /// The process that would start the worker's successor.
     pub(crate) parent: i32,
-    /// `None` for a worker of an earlier release.
-    #[serde(default)]
-    pub(crate) program: Option<Program>,
+    pub(crate) program: Program,
 }
 
 /// What a worker tells beside its options.
@@ -104,25 +100,17 @@ pub(crate) enum ToWorker {
 impl Join {
     /// Returns what this worker wants of the node.
     pub(crate) fn settings(&self) -> Settings {
+        let program = &self.program;
         let mut options = self.options.clone();
         options.retain(|name, _| !OF_EACH_WORKER.contains(&name.as_str()));
 
-        let is_embedded = self.program.as_ref().is_some_and(|it| it.is_embedded);
-        if self.app.name == "python" && !is_embedded {
+        if self.app.name == "python" && !program.is_embedded {
             options.retain(|name, value| {
                 let is_default = find(name).is_some_and(|option| option.default() == *value);
                 !(is_default && IMPLIED_BY_PYTHON.contains(&name.as_str()))
             });
         }
 
-        let Some(program) = &self.program else {
-            let executable = self.options.get("executable").and_then(Value::as_str);
-            return Settings {
-                executable: executable.unwrap_or_default().into(),
-                options,
-                ..Settings::default()
-            };
-        };
         if !program.archive_variables.is_empty() {
             let variables = Value::Object(program.archive_variables.clone());
             options.insert(ARCHIVE_VARIABLES.to_owned(), variables);
@@ -138,13 +126,8 @@ impl Join {
 
 /// Identifies the processes that a service manager or a container ends together with this one.
 pub(crate) fn this_service() -> String {
-    service_of("self")
-}
-
-/// `process` is the name of a directory in `/proc`.
-pub(super) fn service_of(process: &str) -> String {
-    let namespace = fs::read_link(format!("/proc/{process}/ns/pid")).unwrap_or_default();
-    let groups = fs::read_to_string(format!("/proc/{process}/cgroup")).unwrap_or_default();
+    let namespace = fs::read_link("/proc/self/ns/pid").unwrap_or_default();
+    let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     format!("{} {groups}", namespace.display())
 }
 

@@ -8,7 +8,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use dqlite_client::admin::blocking::{Admin, NodeConnection};
+use dqlite_client::admin::blocking::NodeConnection;
 use dqlite_client::proto::AnyRequest;
 use dqlite_client::{Address, Config};
 use dqlite_control::{Role, State};
@@ -109,18 +109,6 @@ impl Turn {
                 turn.withdraw();
                 Err(reason)
             }
-        }
-    }
-
-    /// Lets another voter lead, if this node does.
-    pub(crate) fn hand_over(&self) {
-        let mut admin = Admin::new(&self.config);
-        if admin
-            .leader()
-            .is_ok_and(|leader| leader.id.to_string() == self.id)
-        {
-            // The node tries again when it stops. The only voter has no successor.
-            let _kept = admin.transfer(None);
         }
     }
 

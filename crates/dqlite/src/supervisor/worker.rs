@@ -23,7 +23,6 @@ use nix::sys::signal::Signal;
 use nix::unistd::getppid;
 use serde_json::Value;
 
-use super::compat::Replacement;
 use super::open_executable::ask_version;
 use super::restart_policy::should_revive;
 use super::settings::{Settings, Version};
@@ -44,8 +43,6 @@ const PAUSE_FOR_SUCCESSOR: Duration = Duration::from_secs(3);
 /// The pause after a failed start doubles from the first value to the second.
 const MIN_FAILURE_PAUSE: Duration = Duration::from_millis(500);
 const MAX_FAILURE_PAUSE: Duration = Duration::from_secs(10);
-/// Workers of an earlier release may start their own supervisor again faster than this one.
-const MAX_REPLACEMENTS: u32 = 3;
 
 pub(super) struct Worker<'a> {
     supervisor: &'a Supervisor,
@@ -60,7 +57,6 @@ pub(super) struct Worker<'a> {
     /// True if a signal has stopped a node in this worker's service.
     may_be_stopping: bool,
     failure_pause: Duration,
-    replacements: u32,
 }
 
 /// One connection to a supervisor.
@@ -68,9 +64,6 @@ struct Connection<'s> {
     stream: &'s UnixStream,
     lines: Lines,
     has_joined: bool,
-    /// A supervisor of an earlier release tells no settings.
-    has_told_settings: bool,
-    replacement: Option<Replacement>,
 }
 
 /// The thread that waits for a supervisor process, which would otherwise stay a zombie.
@@ -87,7 +80,6 @@ impl<'a> Worker<'a> {
             termination: None,
             may_be_stopping: false,
             failure_pause: MIN_FAILURE_PAUSE,
-            replacements: 0,
         }
     }
 
@@ -235,8 +227,6 @@ impl<'a> Worker<'a> {
             stream,
             lines: Lines::default(),
             has_joined: false,
-            has_told_settings: false,
-            replacement: None,
         };
 
         shared.set_fds_to_close_after_fork([stream.as_raw_fd(), wake.as_raw_fd()].into_iter());
@@ -280,7 +270,7 @@ impl<'a> Worker<'a> {
             kept_options: shared.lock().kept_options.clone(),
             app: plan.app.clone(),
             parent: getppid().as_raw(),
-            program: Some(program),
+            program,
         }
     }
 
@@ -309,9 +299,6 @@ impl<'a> Worker<'a> {
     /// Waits until the supervisor closes the connection. If this is the last worker, the node hands
     /// over before that: the end of a container kills all its processes.
     fn leave(&mut self, connection: &mut Connection<'_>) {
-        if let Some(replacement) = connection.replacement.take() {
-            replacement.finish();
-        }
         if connection.stream.shutdown(Shutdown::Write).is_err() {
             return;
         }
@@ -343,7 +330,7 @@ impl<'a> Worker<'a> {
         while let Some(line) = connection.lines.line()? {
             connection.has_joined = true;
             if let Received::Message(message) = decode(&line)
-                && let Some(end) = self.handle(connection, message)
+                && let Some(end) = self.handle(message)
             {
                 return Ok(Some(end));
             }
@@ -351,29 +338,25 @@ impl<'a> Worker<'a> {
         Ok(None)
     }
 
-    fn handle(&mut self, connection: &mut Connection<'_>, message: ToWorker) -> Option<RunResult> {
+    fn handle(&mut self, message: ToWorker) -> Option<RunResult> {
         let shared = &self.supervisor.shared;
         match message {
-            ToWorker::Joined(events) => self.mirror_all(connection, events),
-            ToWorker::Control(event) => self.mirror_all(connection, vec![event]),
+            ToWorker::Joined(events) => self.mirror_all(events),
+            ToWorker::Control(event) => self.mirror_all(vec![event]),
             ToWorker::Log(line) => shared.log(line),
             ToWorker::Revoked(names) => shared.lock().keep_option(REVOKED_OPTION, names.into()),
             ToWorker::Crashed(crash) => shared.report_crash(crash),
-            ToWorker::Settings(settings) => {
-                connection.has_told_settings = true;
-                self.settings = Some(settings);
-            }
+            ToWorker::Settings(settings) => self.settings = Some(settings),
             ToWorker::Terminated(termination) => self.termination = Some(termination),
             ToWorker::Ended(end) => return Some(end),
         }
         None
     }
 
-    fn mirror_all(&mut self, connection: &mut Connection<'_>, events: Vec<FromNode>) {
+    fn mirror_all(&mut self, events: Vec<FromNode>) {
         let shared = &self.supervisor.shared;
         for event in &events {
             match event {
-                FromNode::Hello { version, .. } => self.replace_if_older(connection, version),
                 FromNode::Ready { .. } => self.failure_pause = MIN_FAILURE_PAUSE,
                 FromNode::State {
                     to: State::Restarting,
@@ -390,26 +373,6 @@ impl<'a> Worker<'a> {
             }
             node.progress >= StartProgress::Serving
         });
-    }
-
-    fn replace_if_older(&mut self, connection: &mut Connection<'_>, version: &str) {
-        let is_older = Version::parse(version).is_some_and(|it| self.version > Some(it));
-        let is_due = is_older && !connection.has_told_settings && connection.replacement.is_none();
-        if !is_due || self.is_leaving() {
-            return;
-        }
-
-        if self.replacements < MAX_REPLACEMENTS {
-            self.replacements += 1;
-            connection.replacement =
-                Replacement::begin(connection.stream, &self.supervisor.options);
-        }
-        if connection.replacement.is_none() {
-            self.supervisor.shared.log(format!(
-                "the shared node keeps the version {version} until the service that has started \
-                 it is upgraded or stopped"
-            ));
-        }
     }
 }
 
