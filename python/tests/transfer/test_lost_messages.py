@@ -348,25 +348,6 @@ def test_continued_import_reports_the_rows_that_were_left_out(gap, tmp_path, opt
         assert len((tmp_path / "rejects.csv").read_text().splitlines()) == 3
 
 
-def make_released(gap):
-    """Leave what a released version stores without --table: no result, and no marks."""
-    execute(gap, "DROP TABLE IF EXISTS _dqlite_result_u")
-    execute(gap, "DROP TRIGGER IF EXISTS _dqlite_mark_1")
-    execute(gap, "DROP TABLE IF EXISTS _dqlite_marks")
-    execute(gap, """UPDATE _dqlite_import SET source = replace(source, 'Some("u")', 'None')""")
-
-
-@pytest.mark.parametrize("step", [FILLING_STEP, APPENDING_STEP], ids=["staged", "added"])
-def test_position_of_a_released_version_is_continued(gap, tmp_path, step):
-    interrupt_append(gap, tmp_path, step, "v\nnew\n", SKIP)
-    make_released(gap)
-    (tmp_path / "rows.csv").rename(tmp_path / "u.csv")
-    done = run(tmp_path, "import", "u.csv", *SKIP, "--json", gap.address, "app")
-    assert_finished(gap, done, ["new"])
-    report = json.loads(done.stdout)
-    assert (report["continued"], report.get("counted", True)) == (True, step == FILLING_STEP)
-
-
 def interrupt_file(gap, directory, name, text, step=FILLING_STEP):
     """Like `interrupt`, for any file and without --table."""
 
@@ -381,7 +362,7 @@ def interrupt_file(gap, directory, name, text, step=FILLING_STEP):
     return again
 
 
-def test_position_without_a_table_has_the_id_of_released_versions(gap, tmp_path):
+def test_position_without_a_table_keeps_its_stored_id(gap, tmp_path):
     again = interrupt_file(gap, tmp_path, "u.csv", "v\nnew\n")
     (stored,) = execute(gap, "SELECT source FROM _dqlite_import")
     assert ", table: None," in stored
@@ -394,18 +375,17 @@ def test_position_without_a_table_has_the_id_of_released_versions(gap, tmp_path)
     assert_finished(gap, again(), ["new"])
 
 
-def test_table_of_a_released_position_is_neither_dropped_nor_added_to(gap, tmp_path):
+def test_position_without_marks_is_refused_until_it_is_removed(gap, tmp_path):
     again = interrupt_file(gap, tmp_path, "u.csv", "v\nnew\n")
-    make_released(gap)
-    assert "Drop or rename" in again("--restart").stderr
-    (tmp_path / "u.csv").write_text("v\nnew\ngrown\n")
-    refused = again()
-    assert (refused.returncode, execute(gap, "SELECT v FROM u")) == (5, ["new"])
+    execute(gap, "DROP TRIGGER _dqlite_mark_1")
+    execute(gap, "DROP TABLE _dqlite_marks")
+    for options in (), ("--restart",):
+        refused = again(*options)
+        assert (refused.returncode, execute(gap, "SELECT v FROM u")) == (5, ["new"])
 
-    # This table is older than the position.
-    assert again("--table", "t").returncode == 0
+    execute(gap, "DROP TABLE u")
     execute(gap, refused.stderr.splitlines()[-1])
-    assert_finished(gap, again(), ["new", "new", "grown"])
+    assert_finished(gap, again(), ["new"])
 
 
 @pytest.mark.parametrize("created", [True, False], ids=["created", "added"])

@@ -6,8 +6,8 @@
 //! | text | `SHA-256 TextOptions { format: None, table: Some("t"), ... }` |
 //! | text, for an existing table | the same, and ` appended` |
 //!
-//! The id has `table: None` without `--table`. Released versions look for exactly this form, so it
-//! must not change. The tables of a position are stored beside it, as its marks.
+//! The id has `table: None` without `--table`. Stored positions have this form, so it must not
+//! change. The tables of a position are stored beside it, as its marks.
 
 use std::collections::BTreeSet;
 
@@ -38,27 +38,8 @@ impl StoredId {
         self.0.ends_with(APPENDED)
     }
 
-    /// Returns true if the import leaves out the rows that its table refuses.
-    pub(crate) fn skips(&self) -> bool {
-        self.0.contains("on_bad_row: Skip")
-    }
-
-    /// Returns true if the import had `--table`.
-    pub(crate) fn names_a_table(&self) -> bool {
-        self.0.contains(", table: Some(")
-    }
-
     fn digest(&self) -> &str {
         self.0.split(' ').next().unwrap_or_default()
-    }
-
-    /// Compares like SQLite, which ignores the case of ASCII letters in names.
-    fn has_table(&self, table: Option<&str>) -> bool {
-        let Some((_, rest)) = self.0.split_once(", table: ") else {
-            return false;
-        };
-        let expected = format!("{table:?},").to_ascii_lowercase();
-        rest.to_ascii_lowercase().starts_with(&expected)
     }
 }
 
@@ -131,17 +112,6 @@ impl Identity {
 
     pub(crate) fn has_file_of(&self, stored: &StoredId) -> bool {
         self.id.digest() == stored.digest()
-    }
-
-    /// Returns true if the id alone shows that the other import writes where this one does.
-    pub(crate) fn is_named_by(&self, stored: &StoredId) -> bool {
-        let Some(table) = self.table() else {
-            return self.has_file_of(stored);
-        };
-        if stored.has_table(None) {
-            return self.alias.is_some() && self.has_file_of(stored);
-        }
-        stored.has_table(Some(table))
     }
 }
 

@@ -19,8 +19,7 @@ use crate::cli::report::Report;
 use crate::cli::retry;
 use crate::file::database::Database;
 use crate::file::input::Input;
-use crate::file::reader::Reader as _;
-use crate::file::schema::{is_own, quoted};
+use crate::file::schema::is_own;
 
 /// A file with rows, and its destination.
 pub(super) struct RowsFile<'a> {
@@ -105,14 +104,8 @@ impl RowsFile<'_> {
 
     /// Reports what an earlier run has added, and ends that import.
     fn finish(&self, table: &str, target: &Target, progress: &mut Progress) -> Result<Report> {
-        let (added, is_counted) = match &target.added {
-            Some(added) => (added.clone(), true),
-            None => match self.estimate(target, progress) {
-                Ok(added) => (added, !target.added_by.iter().any(StoredId::skips)),
-                // The file need not fit these options, or the present columns of the table.
-                Err(_) => (Added::default(), false),
-            },
-        };
+        let is_counted = target.added.is_some();
+        let added = target.added.clone().unwrap_or_default();
 
         // The refused lines are dropped with the position, so their file comes first.
         if let Some(path) = &self.text.rejects
@@ -131,18 +124,6 @@ impl RowsFile<'_> {
         let finished = added::finish(self.config, &ids, table, self.options.patience);
         finished.map_err(|failure| report::with_rejects(failure, self.text))?;
         Ok(self.report(table, &added, is_counted))
-    }
-
-    /// What a released version has added, if the table has refused no row.
-    fn estimate(&self, target: &Target, progress: &mut Progress) -> Result<Added> {
-        let (database, loaded) = self.load(target, progress)?;
-        let mut added = Added::default();
-        if let Some(appended) = &loaded.appended {
-            let count = format!("SELECT count(*) FROM {}", quoted(&appended.staging));
-            added.rows = (&database).integer(&count)?.unsigned_abs();
-            added.skipped = loaded.skipped;
-        }
-        Ok(added)
     }
 
     fn report(&self, table: &str, added: &Added, is_counted: bool) -> Report {

@@ -66,7 +66,7 @@ impl Added {
         Ok(())
     }
 
-    /// Returns `None` if a released version has added the rows, because those store no result.
+    /// Returns `None` if somebody has dropped the result.
     pub(crate) fn read(transaction: &mut Transaction<'_>, table: &str) -> Result<Option<Self>> {
         let result = result_table(table);
         if !exists(transaction, &result)? {

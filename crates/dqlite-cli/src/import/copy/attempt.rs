@@ -199,8 +199,6 @@ impl Attempt<'_> {
 
         let sql = format!("DROP TABLE {}", quoted(&to.staging));
         transaction.within(STATEMENT_TIMEOUT).execute(&sql, ())?;
-        // A released version may have stored the position.
-        marks::record(&mut transaction, self.id(), self.copy.identity.tables())?;
         marks::set(&mut transaction, self.id(), &to.table)?;
         added.store(&mut transaction, &to.table)?;
 
@@ -244,8 +242,6 @@ impl Attempt<'_> {
     fn create(&mut self, connection: &mut Connection, at: Position, all: &[&Table]) -> Result<()> {
         self.progress.item("schema");
         let mut transaction = self.begin(connection, at, at.next_step())?;
-        // A released version may have stored the position.
-        marks::record(&mut transaction, self.id(), self.copy.identity.tables())?;
 
         for table in all {
             if table.is_virtual() {

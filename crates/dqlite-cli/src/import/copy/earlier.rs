@@ -19,8 +19,7 @@
 //!    never counts as emptied, nor does a table whose trigger has left it empty.
 //! 3. The run is refused if it has `--restart` and the table was not emptied, or the reverse.
 //!
-//! A released version may not have recorded its tables. Then a run is refused if its table may be
-//! one of them.
+//! A position without a record of its tables refuses each run that has a table.
 
 use dqlite_client::blocking::{Connection, Transaction};
 use dqlite_client::{Behavior, Config};
@@ -70,8 +69,6 @@ pub(crate) enum Stage {
         /// False if it is known that the table took none of the rows.
         has_added_any: bool,
     },
-    /// A released version has not recorded its tables, and it may have written to this one.
-    Unknown,
 }
 
 /// What a new run does about an interrupted import.
@@ -130,7 +127,15 @@ impl Earlier {
             {
                 continue;
             }
-            let Some(stage) = stage_if_concerned(transaction, own, &id, step)? else {
+
+            let marks = Marks::read(transaction, &id.0)?;
+            if marks.tables().is_empty() && !own.tables().is_empty() {
+                if is_restore {
+                    continue;
+                }
+                return Err(unknown_tables(&id));
+            }
+            let Some(stage) = stage_if_concerned(transaction, own, &id, step, &marks)? else {
                 continue;
             };
 
@@ -149,7 +154,7 @@ impl Earlier {
     fn judge(&self, own: &Identity, restart: bool) -> Result<Verdict> {
         let is_same_file = own.has_file_of(&self.id);
         let table = own.table().unwrap_or_default();
-        let forget = self.statement_to_forget();
+        let forget = statement_to_forget(&self.id);
 
         match &self.stage {
             Stage::Dropped => Ok(Verdict::Discard),
@@ -157,11 +162,6 @@ impl Earlier {
                 "the table {table} was replaced since an interrupted import wrote to it. Nothing \
                  was changed. Rename or drop that table. Or, to keep it and forget that import, \
                  run this statement:\n{forget}"
-            ))),
-            Stage::Unknown => Err(Failure::unsafe_without_force(format!(
-                "an import by an earlier release is running or was interrupted, and it may have \
-                 written to the table {table}. Nothing was changed. Finish that import. Or, to add \
-                 the rows of this file in any case, first run this statement:\n{forget}"
             ))),
 
             Stage::Added { is_table_empty, .. } if *is_table_empty && restart => {
@@ -179,9 +179,9 @@ impl Earlier {
                 if is_same_file && !unmarked.is_empty() && (restart || dropped.is_some()) =>
             {
                 Err(Failure::unsafe_without_force(format!(
-                    "cannot start over: an earlier release began this import, so it is unknown \
-                     whether it created these tables: {}. Nothing was changed. Drop or rename \
-                     them, and run the command again",
+                    "cannot start over: it is unknown whether the interrupted import has created \
+                     these tables: {}. Nothing was changed. Drop or rename them, and run the \
+                     command again",
                     unmarked.join(", ")
                 )))
             }
@@ -235,7 +235,7 @@ impl Earlier {
                 "an interrupted import of another file, or of another version of this file, has \
                  added its rows to the table {table}. Nothing was changed. To add the rows of this \
                  file as well, first run this statement:\n{}",
-                self.statement_to_forget()
+                statement_to_forget(&self.id)
             )));
         }
 
@@ -248,11 +248,21 @@ impl Earlier {
         }
         Ok(Verdict::Finish)
     }
+}
 
-    fn statement_to_forget(&self) -> String {
-        let source = quoted_text(&self.id.0);
-        format!("DELETE FROM {STATE_TABLE} WHERE source = {source}")
-    }
+fn statement_to_forget(id: &StoredId) -> String {
+    let source = quoted_text(&id.0);
+    format!("DELETE FROM {STATE_TABLE} WHERE source = {source}")
+}
+
+/// The refusal for a position in the stored format that had no marks.
+fn unknown_tables(id: &StoredId) -> Failure {
+    Failure::unsafe_without_force(format!(
+        "an interrupted import has not recorded its tables, so they may have some of these rows. \
+         Nothing was changed. Drop the tables that it has left unfinished. Then run this \
+         statement, and the command again:\n{}",
+        statement_to_forget(id)
+    ))
 }
 
 /// The stage of an import, unless it writes elsewhere than `own`.
@@ -261,53 +271,21 @@ fn stage_if_concerned(
     own: &Identity,
     id: &StoredId,
     step: i64,
+    marks: &Marks,
 ) -> Result<Option<Stage>> {
-    let marks = Marks::read(transaction, &id.0)?;
     let recorded = marks.tables();
-    let Some(table) = own.table() else {
-        let is_concerned = own.is_named_by(id);
-        return is_concerned
-            .then(|| stage(transaction, own, id, step, &marks))
-            .transpose();
+    let is_concerned = match own.table() {
+        Some(table) => recorded.iter().any(|it| it.eq_ignore_ascii_case(table)),
+        None => own.has_file_of(id),
     };
-
-    if recorded.is_empty() && !own.is_named_by(id) {
-        let is_suspect = !id.names_a_table() && may_have_written(transaction, id, step, table)?;
-        return Ok(is_suspect.then_some(Stage::Unknown));
-    }
-    if !recorded.is_empty() && !recorded.iter().any(|it| it.eq_ignore_ascii_case(table)) {
+    if !is_concerned {
         return Ok(None);
     }
 
-    let stage = stage(transaction, own, id, step, &marks)?;
+    let stage = stage(transaction, own, id, step, marks)?;
     // A dump needs its position for its other tables.
-    let is_elsewhere = recorded.len() > 1 && stage == Stage::Dropped;
+    let is_elsewhere = own.table().is_some() && recorded.len() > 1 && stage == Stage::Dropped;
     Ok((!is_elsewhere).then_some(stage))
-}
-
-/// Returns true unless it is sure that an import with unknown tables has no rows for this one.
-fn may_have_written(
-    transaction: &mut Transaction<'_>,
-    id: &StoredId,
-    step: i64,
-    table: &str,
-) -> Result<bool> {
-    if step == 0 {
-        return Ok(false);
-    }
-    if id.appends() && step < STEPS_OF_APPEND {
-        return exists(transaction, &staging_table(table));
-    }
-    if id.appends() {
-        return exists(transaction, table);
-    }
-
-    // An import stores its position before it creates a table.
-    let sql = format!(
-        "SELECT count(*) FROM sqlite_schema WHERE type = 'table' AND name = ? COLLATE NOCASE \
-         AND rowid > (SELECT rowid FROM sqlite_schema WHERE name = '{STATE_TABLE}')"
-    );
-    Ok(transaction.query_scalar::<i64>(&sql, (table,))? > 0)
 }
 
 /// How far an import has come with the tables of `own`.

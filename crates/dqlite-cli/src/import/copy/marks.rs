@@ -28,8 +28,7 @@ pub(super) enum Holder {
     Marked,
     /// Another table than the import has marked.
     Other,
-    /// A table, and the import has marked none. Released versions set no marks, and the tables of
-    /// SQLite get none.
+    /// A table, and the import has marked none. The tables of SQLite get no mark.
     Unmarked,
 }
 
@@ -91,7 +90,7 @@ impl Marks {
         Ok(marks)
     }
 
-    /// The tables of the position; none if a released version has stored it.
+    /// The tables of the position.
     pub(super) fn tables(&self) -> Vec<&str> {
         self.recorded.iter().map(|it| it.name.as_str()).collect()
     }
@@ -140,18 +139,13 @@ impl Marks {
     }
 }
 
-/// Records the tables of a position before any of them has its rows, unless they are recorded.
+/// Records the tables of a position before any of them has its rows.
 pub(super) fn record(transaction: &mut Transaction<'_>, id: &str, tables: &[String]) -> Result<()> {
     let create = format!(
         "CREATE TABLE IF NOT EXISTS {MARKS_TABLE} \
          (number INTEGER PRIMARY KEY, source TEXT, name TEXT, is_marked INTEGER)"
     );
     transaction.execute(&create, ())?;
-
-    let count = format!("SELECT count(*) FROM {MARKS_TABLE} WHERE source = ?");
-    if transaction.query_scalar::<i64>(&count, (id,))? > 0 {
-        return Ok(());
-    }
 
     let insert = format!("INSERT INTO {MARKS_TABLE} VALUES (NULL, ?, ?, 0)");
     for table in tables {
@@ -190,7 +184,7 @@ pub(super) fn set(transaction: &mut Transaction<'_>, id: &str, table: &str) -> R
     Ok(())
 }
 
-/// Removes the marks whose position is gone. A user or a released version may have removed it, too.
+/// Removes the marks whose position is gone. A user may have removed it, too.
 pub(super) fn remove_unused(transaction: &mut Transaction<'_>) -> Result<()> {
     if !exists(transaction, MARKS_TABLE)? {
         return Ok(());
