@@ -53,7 +53,7 @@ impl Remote {
         let (address, mut node) = self.open_leader()?;
         let deadline = Instant::now() + self.config.connect_timeout;
 
-        // A leader of an earlier release lacks this request, and keeps one time for all archives.
+        // An upstream leader lacks this request, and the capture reports that.
         let place = &self.place;
         node.request(&AnyRequest::Archive { place }, deadline)?;
         Ok((address, node))
@@ -78,9 +78,9 @@ impl Remote {
         }
 
         let wrong = |why| Error::Cluster(format!("the leader {address} {why}"));
-        let reply = reply.map_err(|it| failed(&it))?.ok_or_else(|| {
-            wrong("cannot be archived: it is an upstream node, or has an older version")
-        })?;
+        let reply = reply
+            .map_err(|it| failed(&it))?
+            .ok_or_else(|| wrong("cannot be archived: it is an upstream node"))?;
         let value = read(&reply).ok_or_else(|| wrong("has sent an unexpected reply"))?;
         self.leader = Some((address, node));
         Ok(value)

@@ -14,7 +14,7 @@ use crate::error::Refusal;
 use crate::gateway::Gateway;
 use crate::host::Leader;
 use crate::limits::MAX_BODY_BYTES;
-use crate::relay::{DROPS_KEEP_ROWS, INVALID_PIPELINE, encode_part, encode_refusal};
+use crate::relay::{DROPS_KEEP_ROWS, encode_part, encode_refusal};
 use crate::reply::{Part, Reply};
 use crate::request::{Body, Endpoint};
 use crate::tokens::Client;
@@ -105,7 +105,7 @@ impl Caller for Guest {
 
 /// The follower has checked the token, but may not know yet that it is revoked.
 fn accept(gateway: &Gateway, request: &AnyRequest<'_>) -> Result<Arc<Call>, Refusal> {
-    let malformed = || Refusal::malformed(INVALID_PIPELINE);
+    let malformed = || Refusal::malformed("it is not a valid PIPELINE");
     let AnyRequest::Pipeline {
         endpoint,
         database,

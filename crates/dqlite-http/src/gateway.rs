@@ -24,8 +24,6 @@ use crate::tokens::{Tokens, Verified};
 
 const RETRY_DELAY: Duration = Duration::from_millis(25);
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
-const OLDER_LEADER: &str = "the leader's version lacks http_drops_keep_rows, so DROP TABLE could \
-                            delete the rows of other tables; upgrade the leader";
 
 pub(crate) struct Gateway {
     pub(crate) host: Arc<dyn Host>,
@@ -117,15 +115,6 @@ impl Gateway {
                     if !refusal.is_passing() || searched >= LEADER_TIMEOUT {
                         break self.refuse(call, refusal).await;
                     }
-                }
-                Err(Unanswered::OlderLeader) => {
-                    let refusal = Refusal::unavailable(OLDER_LEADER);
-                    break refuse_body(
-                        call.body.endpoint,
-                        call.body.baton.as_ref(),
-                        bytes,
-                        &refusal,
-                    );
                 }
                 Err(Unanswered::Lost(why)) if Summary::of(&call.body).may_commit => {
                     self.metrics.count_unknown_outcome();

@@ -63,7 +63,7 @@ impl Promise {
             self.granted = Some(request);
         }
 
-        // An older leader tells no length, and counts on an election timeout after each message.
+        // An upstream leader tells no length, and ours tells none before its first request.
         let knows_length = self.granted.is_some_and(|it| it.promise.is_some());
         self.assumed_end = if knows_length {
             None
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lease_of_an_older_leader_counts_in_full() {
+    fn a_leader_that_tells_no_length_gets_an_election_timeout() {
         let mut promise = Promise::default();
         grant(&mut promise, 2, 10, Some(45));
         promise.follow(3, ms(20), TIMEOUT);

@@ -13,7 +13,7 @@ use dqlite_log::message::AppendResult;
 const LEASE_REQUEST_TERM: u64 = 0;
 /// The bits of an answer's features below the stamp.
 const SHIFT: u32 = 40;
-/// The flags beside the stamp of a request. Older followers ignore the bits below the stamp.
+/// The flags beside the stamp of a request.
 const ANSWERS_QUESTIONS: u64 = 1;
 const GRANTS_PERMITS: u64 = 2;
 /// The number of milliseconds after which stamps repeat: 4.6 hours. 0 means that there is none.
@@ -32,7 +32,7 @@ const PERIOD_MS: u128 = (1 << (u64::BITS - SHIFT)) - 1;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LeaseRequest {
     pub(crate) stamp: u64,
-    /// How long the follower must support no candidate. An older leader does not tell.
+    /// How long the follower must support no candidate. `None` for an invalid length.
     pub(crate) promise: Option<Duration>,
     /// True if the leader answers the questions of [`read_index`](crate::read_index).
     pub(crate) answers_questions: bool,

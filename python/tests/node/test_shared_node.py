@@ -28,25 +28,6 @@ for line in sys.stdin:
     os.wait()
 """
 
-OLDER_NODE = """#!{python}
-# Runs a node that refuses a revoked name with a space or a label, as an older one does.
-import json, os, sys
-if sys.argv[1] != "shared-supervisor":
-    reading, writing = os.pipe()
-    if os.fork() == 0:
-        for unused in 1, 2, reading:
-            os.close(unused)
-        for line in sys.stdin:
-            message = json.loads(line)
-            options = message.get("options", message)
-            if set(" =") & set("".join(options.get("tls_revoked", []))):
-                options["tls_revoked"] = "not for an older node"
-            os.write(writing, json.dumps(message).encode() + b"\\n")
-        os._exit(0)
-    os.dup2(reading, 0)
-os.execv({executable!r}, sys.argv)
-"""
-
 NEWER_NODE = """#!/bin/sh
 [ "$1" = --version ] && exec echo dqlite 99.0.0
 IS_NEWER=1 exec "{executable}" "$@"
@@ -322,25 +303,6 @@ def test_revoked_names_survive_a_crash_of_the_supervisor(worker, until, setter_l
     os.kill(supervisor_of(other), signal.SIGKILL)
     until(lambda: other.pid not in {crashed, None} and other.state == "ready")
     assert other.status()["settings"]["tls_revoked"] == ["b"]
-
-
-@pytest.mark.parametrize("shared", [False, True])
-def test_list_that_an_older_node_refuses_is_not_kept(worker, tmp_path, until, shared):
-    older = tmp_path / "older"
-    executable = str(Path(dqlite.__file__).with_name("_bin") / "dqlite")
-    older.write_text(OLDER_NODE.format(python=sys.executable, executable=executable))
-    older.chmod(0o700)
-    node = worker(executable=older, shared=shared)
-    setter = worker(executable=older) if shared else node
-
-    setter.set(tls_revoked=["CN=shop"])
-    with pytest.raises(dqlite.NodeError, match="not for an older node"):
-        node.set(tls_revoked=["Jane Doe"])
-
-    crashed = node.pid
-    os.kill(crashed, signal.SIGKILL)
-    until(lambda: node.pid not in {crashed, None} and node.state == "ready")
-    assert node.status()["settings"]["tls_revoked"] == ["shop"]
 
 
 def test_failed_start_reaches_the_worker(worker):

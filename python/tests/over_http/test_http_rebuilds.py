@@ -3,10 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import socket
-import socketserver
-import struct
-import threading
 
 import pytest
 
@@ -78,10 +74,10 @@ def blog(cluster, database):
 
 
 @contextlib.contextmanager
-def leader_and_follower(folder, leader_options, follower_options, leader_address=None):
+def leader_and_follower(folder, leader_options, follower_options):
     """Give the HTTP addresses of two nodes. The second one is a spare, so it never leads."""
     first, second, *http = free_addresses(4)
-    cluster = [leader_address or first, second]
+    cluster = [first, second]
     with (
         dqlite.Node(
             cluster[0], folder / "n1", cluster=cluster, http_address=http[0], **leader_options
@@ -341,53 +337,4 @@ def test_option_of_a_follower_covers_each_form(option_on_follower, stream_type, 
         store = {"type": "store_sql", "sql_id": 1, "sql": DROP}
         run(stream, store, {"type": "execute", "stmt": {"sql_id": 1}})
     assert stream.column("SELECT name FROM sqlite_schema") == ["comment"]
-    assert comments(stream) == ["1", "2"]
-
-
-class OlderLeader(socketserver.BaseRequestHandler):
-    """A proxy behind which a leader does not know the endpoint 2, like one of version 0.2.0."""
-
-    # The second half of the header of a PIPELINE, and its endpoint.
-    KNOWN, UNKNOWN = (struct.pack("<IQ", 39, endpoint) for endpoint in (2, 99))
-
-    def handle(self):
-        with contextlib.suppress(OSError), socket.create_connection(self.server.node) as node:
-            threading.Thread(target=self.copy, args=(node, self.request)).start()
-            self.copy(self.request, node)
-
-    def copy(self, source, sink):
-        with contextlib.suppress(OSError):
-            while data := source.recv(65536):
-                sink.sendall(data.replace(self.KNOWN, self.UNKNOWN))
-        with contextlib.suppress(OSError):
-            sink.shutdown(socket.SHUT_RDWR)
-
-
-@pytest.fixture
-def follower_of_older_leader(tmp_path, addresses, stream_type):
-    (hidden,) = addresses(1)
-    host, _, port = hidden.rpartition(":")
-    with socketserver.ThreadingTCPServer((host, 0), OlderLeader) as proxy:
-        proxy.node = (host, int(port))
-        threading.Thread(target=proxy.serve_forever).start()
-        options = {"bind_address": hidden}, {"http_drops_keep_rows": True}
-        try:
-            with leader_and_follower(tmp_path, *options, f"{host}:{proxy.server_address[1]}") as at:
-                yield stream_type(at[1], "app")
-        finally:
-            proxy.shutdown()
-
-
-def test_older_leader_gets_no_drop_from_a_follower_with_the_option(follower_of_older_leader):
-    stream = follower_of_older_leader
-    create_tables(stream)
-
-    status, body = stream.post({"requests": [stream.execute(DROP)]})
-    assert (status, b"upgrade the leader" in body) == (503, True)
-
-    # After a 503, the client would forget its transaction.
-    run(stream, "BEGIN", "INSERT INTO comment VALUES (2)")
-    assert stream.codes(DROP) == ["DQLITE_UNAVAILABLE"]
-    assert comments(stream) == ["1", "2", "2"]
-    run(stream, "ROLLBACK")
     assert comments(stream) == ["1", "2"]

@@ -27,8 +27,6 @@ pub use enums::{
 pub use retention::apply_units;
 pub use table::{ExtraConfig, Id, NodeConfig, SharingOptions, SupervisorOptions, UnixSocket};
 pub use value_type::ValueType;
-#[doc(hidden)]
-pub use value_type::portable_revoked_names;
 
 /// The id of a node that creates a cluster without knowing any other node. go-dqlite uses the same
 /// id.

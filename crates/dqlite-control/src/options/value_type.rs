@@ -237,20 +237,6 @@ pub(super) fn check_revoked_names(value: &Value) -> Result<(), String> {
     Ok(())
 }
 
-/// Writes `CN=shop` as `shop` in a value of `tls_revoked`, because an older node accepts only that
-/// form. Returns `None` if the value is not a list.
-#[doc(hidden)]
-pub fn portable_revoked_names(value: &Value) -> Option<Value> {
-    let portable = |name: &Value| match name.as_str() {
-        Some(text) if !is_name_pattern(text) => match canonical_name(text) {
-            Ok(canonical) if is_name_pattern(&canonical) => canonical.into(),
-            _ => name.clone(),
-        },
-        _ => name.clone(),
-    };
-    Some(value.as_array()?.iter().map(portable).collect())
-}
-
 fn is_name_pattern_value(value: &Value) -> bool {
     value
         .as_str()

@@ -37,13 +37,8 @@ use crate::summary::{self, Reach, Summary};
 use crate::transport::Transport;
 
 /// A bit in the endpoint of a PIPELINE: the follower has `http_drops_keep_rows`, so the leader must
-/// act as if it had that option, too.
-///
-/// A leader of version 0.2.0 would delete the child rows, and refuses this endpoint. So only a body
-/// with `DROP TABLE` gets the bit, and all others keep working during an upgrade.
+/// act as if it had that option, too. Only a body with `DROP TABLE` gets the bit.
 pub(crate) const DROPS_KEEP_ROWS: u64 = 2;
-/// Why a leader of any version refuses an endpoint that it does not know.
-pub(crate) const INVALID_PIPELINE: &str = "it is not a valid PIPELINE";
 
 /// The leader has refused the request, which has had no effect.
 const REFUSED: StatusCode = StatusCode::SERVICE_UNAVAILABLE;
@@ -77,8 +72,6 @@ pub(crate) enum Unanswered {
     Refused(Refusal),
     /// The request was sent, and the leader may have run it.
     Lost(String),
-    /// The leader does not know [`DROPS_KEEP_ROWS`], and has run nothing.
-    OlderLeader,
 }
 
 /// A request that was sent.
@@ -125,11 +118,6 @@ impl Relay {
             }
             let message = String::from_utf8_lossy(&first.bytes).into_owned();
             return Err(Unanswered::Refused(Refusal::passed_on(message)));
-        }
-
-        if drops_keep_rows && is_invalid_pipeline(status, &first) {
-            self.give_back(exchange);
-            return Err(Unanswered::OlderLeader);
         }
 
         let rest = if first.is_last {
@@ -305,16 +293,11 @@ impl Relay {
             .unwrap_or_default();
         if !extensions.contains(&RequestKind::PIPELINE.0) {
             return Err(io::Error::other(
-                "its version has no SQL over HTTP; upgrade it",
+                "it is an upstream node, which has no SQL over HTTP",
             ));
         }
         Ok(link)
     }
-}
-
-fn is_invalid_pipeline(status: StatusCode, part: &Part) -> bool {
-    status == StatusCode::BAD_REQUEST
-        && String::from_utf8_lossy(&part.bytes).contains(INVALID_PIPELINE)
 }
 
 fn encode_request(call: &Call, body: &[u8], drops_keep_rows: bool) -> Result<Vec<u8>, String> {

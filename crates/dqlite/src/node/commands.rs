@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use dqlite_control::options::{check_changes, portable_revoked_names};
+use dqlite_control::options::check_changes;
 use dqlite_control::{Answer, AnyToNode, HandedOver, Options, ToNode};
 use serde_json::Value;
 
@@ -153,16 +153,15 @@ impl Node {
 
     pub(super) async fn set_with(
         &self,
-        mut options: Options,
+        options: Options,
         timeout: Duration,
         waiter: &mut impl Waiter,
     ) -> Result<(), NodeError> {
-        // An older executable would ignore the names that it cannot change.
+        // The supervisor keeps the revoked names for its next process, so they must be valid.
         check_changes(&options).map_err(|text| self.refused("bad_option", text))?;
         self.check_owner()?;
 
-        let names = options.get(REVOKED_OPTION).and_then(portable_revoked_names);
-        options.extend(names.clone().map(|it| (REVOKED_OPTION.to_owned(), it)));
+        let names = options.get(REVOKED_OPTION).cloned();
         let former = self.shared.lock().kept_options.get(REVOKED_OPTION).cloned();
 
         let request = |n| AnyToNode::Set { n, options };
@@ -173,34 +172,8 @@ impl Node {
             matches!(&answer, Err(NodeError::Refused { code, .. }) if code != "timeout");
         if is_refused && let Some(names) = names {
             self.shared.lock().restore_revoked_names(&names, former);
-            if let Err(error) = self.resend_revoked_names(timeout, waiter).await {
-                tracing::warn!(
-                    target: "dqlite::node",
-                    "set {REVOKED_OPTION} again, or a restart may get the refused list: {error}"
-                );
-            }
         }
         answer.map(drop)
-    }
-
-    /// A supervisor keeps the last list that was sent, even if an older node has refused it. That
-    /// node would not start again after a crash. So the supervisor gets the list that is in force.
-    async fn resend_revoked_names(
-        &self,
-        timeout: Duration,
-        waiter: &mut impl Waiter,
-    ) -> Result<(), NodeError> {
-        // Only the node knows that list, because another worker may have set it.
-        let request = |n| ToNode::Status { n };
-        let status = self.request(request, timeout, waiter).await?;
-        let names = &status["settings"][REVOKED_OPTION];
-        if !names.is_array() {
-            return Ok(());
-        }
-
-        let options = Options::from_iter([(REVOKED_OPTION.to_owned(), names.clone())]);
-        let request = |n| AnyToNode::Set { n, options };
-        self.request(request, timeout, waiter).await.map(drop)
     }
 
     /// Changes the option `log_level`; see [`set`](Self::set).

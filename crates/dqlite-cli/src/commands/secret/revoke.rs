@@ -46,7 +46,7 @@ pub(crate) struct Revoke {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct MemberStatus {
-    /// `None` for an older or upstream node.
+    /// `None` for an upstream node.
     revoked: Option<Revoked>,
     credentials: Vec<SeenCredential>,
     /// `None` without TLS.
@@ -113,7 +113,7 @@ impl Revoke {
     }
 
     fn check_is_revoked(&self, leader: &MemberStatus) -> Result<()> {
-        // An older leader gives its own error.
+        // An upstream leader gives its own error.
         let Some(Revoked { names }) = &leader.revoked else {
             return Ok(());
         };
@@ -146,7 +146,7 @@ impl Revoke {
         })
     }
 
-    /// `None` if the member is too old for revocations.
+    /// `None` for an upstream member.
     fn is_followed(&self, status: &MemberStatus) -> Option<bool> {
         let is_revoked = status.revoked.as_ref()?.names.contains(&self.name);
         Some(is_revoked != self.undo)
@@ -174,7 +174,7 @@ impl Revoke {
             writeln!(io::stdout(), "  matches {}", escaped_line(&line))?;
         }
 
-        // An older member does not tell what it has seen.
+        // An upstream member does not tell what it has seen.
         let is_known = statuses(answers).any(|status| status.revoked.is_some());
         if matched.is_empty() && is_known && !self.undo {
             warn(&format!(
@@ -248,10 +248,7 @@ impl Revoke {
             (Some(true), _) | (None, true) => None,
             (Some(false), false) => Some("still accepts the name; see `dqlite cluster status`"),
             (Some(false), true) => Some("still refuses the name; check its option tls_revoked"),
-            (None, false) => Some(
-                "is too old for this command, and still accepts the name; upgrade it, and until \
-                 then add the credential's whole name to its option tls_revoked",
-            ),
+            (None, false) => Some("is an upstream node, and still accepts the name; upgrade it"),
         }
     }
 }
