@@ -27,9 +27,7 @@ pub use framing::{Lines, Received, Unreadable, decode, encode, read, write};
 pub use message_types::{
     Answer, App, HandedOver, Member, Missing, Refusal, Role, RoleChange, Stage, State, Tried,
 };
-pub use messages::{AnyToNode, FromNode, ToNode};
-#[doc(hidden)]
-pub use messages::{FromSupervisor, TERMINATED, ToNodeProcess};
+pub use messages::{FromNode, TERMINATED, ToNode};
 
 use serde_json::{Map, Value};
 

@@ -5,7 +5,7 @@
 //! message of an unknown type with an error, the application logs it, so the two may be of
 //! different releases with the same [`VERSION`](crate::VERSION).
 
-use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use crate::Options;
@@ -64,23 +64,13 @@ pub enum ToNode {
         /// The number of the request, repeated in the reply.
         n: u32,
     },
-    /// Change options while the node runs. Absent fields keep their value. [`AnyToNode::Set`] is
-    /// the same message for any option.
+    /// Change options while the node runs. Absent options keep their value.
     Set {
         /// The number of the request, repeated in the reply.
         n: u32,
-        /// `error`, `warn`, `info`, `debug` or `trace`.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        log_level: Option<String>,
-        /// `off`, or the log level for statements.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        trace_sql: Option<String>,
-        /// Log statements that take longer than this; 0 logs none.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        slow_statement_ms: Option<u64>,
-        /// The number of nodes that the leader search asks at the same time.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        leader_probe_limit: Option<u32>,
+        /// Option names and values; see [`check_changes`](crate::options::check_changes).
+        #[serde(flatten)]
+        options: Options,
     },
     /// Read the certificate files again.
     ReloadTls {
@@ -92,52 +82,8 @@ pub enum ToNode {
         /// The number of the request, repeated in the reply.
         n: u32,
     },
-}
-
-/// Any message from the application to its node. Programs match [`ToNode`] exhaustively, so that
-/// gets no more variants or fields.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-#[serde(tag = "type", rename_all = "snake_case")]
-pub enum AnyToNode {
-    /// Change options while the node runs. Absent options keep their value.
-    Set {
-        /// The number of the request, repeated in the reply.
-        n: u32,
-        /// Option names and values; see [`check_changes`](crate::options::check_changes).
-        #[serde(flatten)]
-        options: Options,
-    },
-    /// Another message. A `set` is never read as this variant.
-    #[serde(untagged)]
-    Other(ToNode),
-}
-
-impl From<ToNode> for AnyToNode {
-    fn from(message: ToNode) -> Self {
-        Self::Other(message)
-    }
-}
-
-/// The derived form would hide why a message is invalid.
-impl<'de> Deserialize<'de> for AnyToNode {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        let mut fields = Options::deserialize(from)?;
-        let message = if fields.get("type").is_some_and(|kind| kind == "set") {
-            fields.remove("type");
-            let n = u32::deserialize(fields.remove("n").unwrap_or_default());
-            n.map(|n| Self::Set { n, options: fields })
-        } else {
-            ToNode::deserialize(Value::Object(fields)).map(Self::Other)
-        };
-        message.map_err(D::Error::custom)
-    }
-}
-
-/// A request that only the supervisor of a shared node sends.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(tag = "type", rename_all = "snake_case")]
-pub enum FromSupervisor {
-    /// Hand over as before a stop, but keep running. The node may be killed after the reply.
+    /// Hand over as before a stop, but keep running. The node may be killed after the reply. Only
+    /// the supervisor of a shared node sends this request and the next.
     StepBack {
         /// The number of the request, repeated in the reply.
         n: u32,
@@ -151,28 +97,6 @@ pub enum FromSupervisor {
         /// Each text names a setting of a program that is not in force.
         texts: Vec<String>,
     },
-}
-
-/// Any line that a node process reads. Programs match [`AnyToNode`] exhaustively, too.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-#[serde(untagged)]
-pub enum ToNodeProcess {
-    /// A request of the application.
-    Application(AnyToNode),
-    /// A request of the supervisor of a shared node.
-    Supervisor(FromSupervisor),
-}
-
-impl<'de> Deserialize<'de> for ToNodeProcess {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        let fields = Value::deserialize(from)?;
-        if let Ok(request) = FromSupervisor::deserialize(&fields) {
-            return Ok(Self::Supervisor(request));
-        }
-
-        let request = AnyToNode::deserialize(fields).map_err(D::Error::custom)?;
-        Ok(Self::Application(request))
-    }
 }
 
 /// The code of the [`FromNode::Warn`] with which a node reports that it has received SIGTERM.

@@ -8,9 +8,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use dqlite_client::{NodeInfo, Role};
-use dqlite_control::{
-    Answer, AnyToNode, FromNode, Missing, Options, Stage, State, ToNodeProcess, Tried,
-};
+use dqlite_control::{Answer, FromNode, Missing, Options, Stage, State, ToNode, Tried};
 use serde::{Deserialize, Serialize};
 
 use crate::crash_report::CrashReport;
@@ -175,7 +173,7 @@ pub(crate) struct NodeSnapshot {
     /// The time of the last sign of life.
     pub(crate) beat: Option<Instant>,
     pub(crate) stop: Option<StopRequest>,
-    pub(crate) requests: Vec<ToNodeProcess>,
+    pub(crate) requests: Vec<ToNode>,
     /// The changed options that each process of the node gets, also after a crash.
     pub(crate) kept_options: Options,
     /// The replies to open requests, by request number.
@@ -416,26 +414,23 @@ impl NodeSnapshot {
     }
 
     /// Queues a request, wakes the supervisor and returns the number of the request.
-    pub(crate) fn add_request<M: Into<AnyToNode>>(
-        &mut self,
-        request: impl FnOnce(u32) -> M,
-    ) -> u32 {
+    pub(crate) fn add_request(&mut self, request: impl FnOnce(u32) -> ToNode) -> u32 {
         self.last_request += 1;
         let n = self.last_request;
         self.replies.insert(n, None);
-        self.queue(request(n).into());
+        self.queue(request(n));
         n
     }
 
     /// Queues a request that has its number, and wakes the supervisor.
-    pub(crate) fn queue(&mut self, request: AnyToNode) {
+    pub(crate) fn queue(&mut self, request: ToNode) {
         // A crash must not undo a revocation.
-        if let AnyToNode::Set { options, .. } = &request
+        if let ToNode::Set { options, .. } = &request
             && let Some(names) = options.get(REVOKED_OPTION).filter(|it| it.is_array())
         {
             self.keep_option(REVOKED_OPTION, names.clone());
         }
-        self.requests.push(ToNodeProcess::Application(request));
+        self.requests.push(request);
         self.wake();
     }
 

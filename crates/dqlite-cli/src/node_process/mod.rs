@@ -20,8 +20,8 @@ use std::time::{Duration, Instant};
 use dqlite_control::network::{TRUSTED_NETWORKS_VARIABLE, add_trusted_networks};
 use dqlite_control::options::{Complaint, NodeConfig, check_changes};
 use dqlite_control::{
-    AnyToNode, FromNode, FromSupervisor, Options, Received, Refusal, TERMINATED, ToNode,
-    ToNodeProcess, VERSION, exit, read as read_message, write as write_message,
+    FromNode, Options, Received, Refusal, TERMINATED, ToNode, VERSION, exit, read as read_message,
+    write as write_message,
 };
 use dqlite_node::command::Command;
 use dqlite_node::config::ExtraConfig;
@@ -264,15 +264,11 @@ fn stop_without_parent(commands: &mpsc::Sender<Command>) {
 }
 
 /// Returns the command for the host, or the reply if the host is not needed for it.
-fn command(received: Received<ToNodeProcess>, started: Instant) -> Result<Command, FromNode> {
+fn command(received: Received<ToNode>, started: Instant) -> Result<Command, FromNode> {
     let refuse =
         |n, code: &str, text: String| Err(FromNode::reply(n, Err(Refusal::new(code, text))));
     let message = match received {
-        Received::Message(ToNodeProcess::Application(AnyToNode::Other(message))) => message,
-        Received::Message(ToNodeProcess::Application(AnyToNode::Set { n, options })) => {
-            return set(n, options).or_else(|reason| refuse(n, "bad_option", reason));
-        }
-        Received::Message(ToNodeProcess::Supervisor(request)) => return Ok(of_supervisor(request)),
+        Received::Message(message) => message,
         Received::Unreadable(line) => {
             return refuse(line.n.unwrap_or_default(), "unknown_request", line.reason);
         }
@@ -306,23 +302,20 @@ fn command(received: Received<ToNodeProcess>, started: Instant) -> Result<Comman
             n,
             deadline: Duration::from_millis(deadline_ms),
         }),
-        ToNode::Set { .. } => unreachable!("it is read as AnyToNode::Set"),
+        ToNode::Set { n, options } => {
+            set(n, options).or_else(|reason| refuse(n, "bad_option", reason))
+        }
         ToNode::ReloadTls { n } => Ok(Command::ReloadTls { n }),
+        ToNode::StepBack { n, deadline_ms } => Ok(Command::StepBack {
+            n,
+            deadline: Duration::from_millis(deadline_ms),
+        }),
+        ToNode::SettingsWarnings { n, texts } => Ok(Command::SettingsWarnings { n, texts }),
         ToNode::Config { .. } => refuse(
             0,
             "unknown_request",
             "the configuration comes once".to_owned(),
         ),
-    }
-}
-
-fn of_supervisor(request: FromSupervisor) -> Command {
-    match request {
-        FromSupervisor::StepBack { n, deadline_ms } => Command::StepBack {
-            n,
-            deadline: Duration::from_millis(deadline_ms),
-        },
-        FromSupervisor::SettingsWarnings { n, texts } => Command::SettingsWarnings { n, texts },
     }
 }
 

@@ -6,8 +6,8 @@
 )]
 
 use dqlite_control::{
-    Answer, AnyToNode, App, FromNode, HandedOver, LINE_BYTES_MAX, Member, Missing, Received,
-    Refusal, Role, RoleChange, Stage, State, ToNode, Tried, VERSION, read, write,
+    Answer, App, FromNode, HandedOver, LINE_BYTES_MAX, Member, Missing, Received, Refusal, Role,
+    RoleChange, Stage, State, ToNode, Tried, VERSION, read, write,
 };
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value, json};
@@ -74,28 +74,29 @@ fn requests_have_the_published_shape() {
         },
         &json!({"type": "handover", "n": 4, "roles": false, "deadline_ms": 3000}),
     );
-    golden(
-        &ToNode::Set {
-            n: 5,
-            log_level: Some("debug".into()),
-            trace_sql: None,
-            slow_statement_ms: None,
-            leader_probe_limit: None,
-        },
-        &json!({"type": "set", "n": 5, "log_level": "debug"}),
-    );
     let options = Map::from_iter([("log_level".to_owned(), json!("debug"))]);
     golden(
-        &AnyToNode::Set { n: 5, options },
+        &ToNode::Set { n: 5, options },
         &json!({"type": "set", "n": 5, "log_level": "debug"}),
     );
-    golden(
-        &AnyToNode::Other(ToNode::Ping { n: 5 }),
-        &json!({"type": "ping", "n": 5}),
-    );
+    golden(&ToNode::Ping { n: 5 }, &json!({"type": "ping", "n": 5}));
     golden(
         &ToNode::ReloadTls { n: 6 },
         &json!({"type": "reload_tls", "n": 6}),
+    );
+    golden(
+        &ToNode::StepBack {
+            n: 7,
+            deadline_ms: 800,
+        },
+        &json!({"type": "step_back", "n": 7, "deadline_ms": 800}),
+    );
+    golden(
+        &ToNode::SettingsWarnings {
+            n: 0,
+            texts: vec!["weight".into()],
+        },
+        &json!({"type": "settings_warnings", "n": 0, "texts": ["weight"]}),
     );
 }
 

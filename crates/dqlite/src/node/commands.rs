@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use dqlite_control::options::check_changes;
-use dqlite_control::{Answer, AnyToNode, HandedOver, Options, ToNode};
+use dqlite_control::{Answer, HandedOver, Options, ToNode};
 use serde_json::Value;
 
 use crate::node::Node;
@@ -164,7 +164,7 @@ impl Node {
         let names = options.get(REVOKED_OPTION).cloned();
         let former = self.shared.lock().kept_options.get(REVOKED_OPTION).cloned();
 
-        let request = |n| AnyToNode::Set { n, options };
+        let request = |n| ToNode::Set { n, options };
         let answer = self.request(request, timeout, waiter).await;
 
         // After a timeout, the node may have taken the names.
@@ -194,9 +194,9 @@ impl Node {
     }
 
     /// Sends a request and waits for the reply.
-    pub(super) async fn request<M: Into<AnyToNode>>(
+    pub(super) async fn request(
         &self,
-        request: impl FnOnce(u32) -> M,
+        request: impl FnOnce(u32) -> ToNode,
         timeout: Duration,
         waiter: &mut impl Waiter,
     ) -> Result<Value, NodeError> {

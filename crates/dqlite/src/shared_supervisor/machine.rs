@@ -15,7 +15,7 @@ use std::sync::mpsc::SyncSender;
 use std::time::{Duration, Instant};
 use std::{mem, thread};
 
-use dqlite_control::{FromNode, FromSupervisor, Stage, State, TERMINATED};
+use dqlite_control::{FromNode, Stage, State, TERMINATED, ToNode};
 
 use super::node_run::{NodeRun, Startable, Starter, with_own_executable};
 use super::workers::{self, Workers};
@@ -260,7 +260,7 @@ impl Machine {
         self.workers.admit(|_| true);
         if warnings != self.shown {
             self.shown.clone_from(&warnings);
-            self.run.send(FromSupervisor::SettingsWarnings {
+            self.run.send(ToNode::SettingsWarnings {
                 n: 0,
                 texts: warnings,
             });

@@ -6,7 +6,7 @@ use std::sync::mpsc::SyncSender;
 use std::thread;
 
 use dqlite_client::internal::whole_file::{self, Limit};
-use dqlite_control::{App, FromSupervisor, Options, Stage, ToNodeProcess};
+use dqlite_control::{App, Options, Stage, ToNode};
 use serde_json::Value;
 
 use super::{CHECK_INTERVAL, Input};
@@ -135,9 +135,9 @@ impl NodeRun {
         self.node.shared.lock().progress >= StartProgress::Serving
     }
 
-    pub(super) fn send(&self, request: FromSupervisor) {
+    pub(super) fn send(&self, request: ToNode) {
         let mut node = self.node.shared.lock();
-        node.requests.push(ToNodeProcess::Supervisor(request));
+        node.requests.push(request);
         node.wake();
     }
 

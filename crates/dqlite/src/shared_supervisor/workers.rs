@@ -7,7 +7,7 @@ use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
 use dqlite_control::options::SharingOptions;
-use dqlite_control::{AnyToNode, FromNode, FromSupervisor, Options, Refusal, State, write};
+use dqlite_control::{FromNode, Options, Refusal, State, ToNode, write};
 use nix::sys::socket::{getsockopt, sockopt};
 use nix::unistd::{Pid, geteuid};
 use serde::Deserialize as _;
@@ -232,7 +232,7 @@ impl Workers {
         // The reply must come before the worker's own deadline.
         let timeout = run.node.options.stop_timeout().mul_f64(0.8);
         let deadline_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
-        run.send(FromSupervisor::StepBack { n, deadline_ms });
+        run.send(ToNode::StepBack { n, deadline_ms });
     }
 
     pub(super) fn release_leavers(&mut self) {
@@ -259,10 +259,10 @@ impl Workers {
         };
 
         let mut node = run.node.shared.lock();
-        let refusal = match AnyToNode::deserialize(request) {
+        let refusal = match ToNode::deserialize(request) {
             Ok(request) if node.progress >= StartProgress::Serving => {
                 self.requests.insert(n, Requester::Worker(id, own));
-                let sets_options = matches!(request, AnyToNode::Set { .. });
+                let sets_options = matches!(request, ToNode::Set { .. });
                 node.queue(request);
                 drop(node);
                 if sets_options {

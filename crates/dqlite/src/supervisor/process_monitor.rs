@@ -6,9 +6,7 @@ use std::os::fd::AsFd as _;
 use std::time::{Duration, Instant};
 
 use dqlite_client::proto::in_flight_record::InFlightRecord;
-use dqlite_control::{
-    AnyToNode, FromNode, Options, Received, Stage, ToNode, ToNodeProcess, VERSION,
-};
+use dqlite_control::{FromNode, Options, Received, Stage, ToNode, VERSION};
 use nix::sys::signal::Signal;
 
 use super::child_process::{ChildProcess, LogTail, ProcessOutput};
@@ -303,7 +301,7 @@ impl<'a> ProcessMonitor<'a> {
         unsent.retain(|name, value| self.sent_options.get(name) != Some(value));
         if self.is_configured && !unsent.is_empty() {
             let (n, options) = (UNAWAITED, unsent);
-            self.send_request(&ToNodeProcess::Application(AnyToNode::Set { n, options }));
+            self.send_request(&ToNode::Set { n, options });
         }
 
         match (stop, self.phase) {
@@ -315,8 +313,8 @@ impl<'a> ProcessMonitor<'a> {
         }
     }
 
-    fn send_request(&mut self, request: &ToNodeProcess) {
-        if let ToNodeProcess::Application(AnyToNode::Set { options, .. }) = request {
+    fn send_request(&mut self, request: &ToNode) {
+        if let ToNode::Set { options, .. } = request {
             self.sent_options.extend(options.clone());
         }
         if let Err(error) = self.process.send(request) {
