@@ -139,21 +139,13 @@ mod wait;
 
 pub use dqlite_client::*;
 
-/// The messages between an application and its node process.
-pub mod control {
-    pub use dqlite_control::{
-        Answer, App, FromNode, HandedOver, LINE_BYTES_MAX, Member, Missing, Options, Received,
-        Refusal, Role, RoleChange, Stage, State, ToNode, Tried, Unreadable, VERSION, exit, read,
-        write,
-    };
-}
-
 pub use crash_report::CrashReport;
 #[doc(hidden)]
 pub use dqlite_control::address::of_single_node as single_address;
 pub use dqlite_control::options::{
     Complaint, InitialState, LogLevel, OnDamage, TlsVersion, TrailingStrategy, TwoNode,
 };
+pub use dqlite_control::{FromNode, HandedOver, Options, Stage, State, Tried};
 #[cfg(all(feature = "embedded", target_os = "linux"))]
 pub use embedded::embedded_executable;
 #[doc(hidden)]

@@ -16,9 +16,9 @@ use std::env;
 use std::path::Path;
 use std::time::Duration;
 
-use dqlite::control::State;
 use dqlite::{Node, NodeError};
 use dqlite_control::Options;
+use dqlite_control::State;
 use dqlite_control::options::{SupervisorOptions, find, is_given};
 use sd_notify::NotifyState;
 

@@ -5,8 +5,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use dqlite::control::{FromNode, Tried};
-use dqlite::{Event, LogLine, NodeError, Role, Stopped};
+use dqlite::{Event, FromNode, LogLine, NodeError, Role, Stopped, Tried};
 use dqlite_proto::{Outcome, Retry};
 use pyo3::exceptions::{PyEOFError, PyValueError};
 use pyo3::prelude::*;
@@ -411,7 +410,7 @@ pub(super) fn raise(py: Python<'_>, address: &str, id: u64, error: NodeError) ->
     .error()
 }
 
-pub(super) fn parse_options(json: &str) -> PyResult<dqlite::control::Options> {
+pub(super) fn parse_options(json: &str) -> PyResult<dqlite::Options> {
     let options = serde_json::from_str(json);
     options.map_err(|error| PyValueError::new_err(format!("options are not valid JSON: {error}")))
 }

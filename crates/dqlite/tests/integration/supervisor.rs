@@ -10,9 +10,8 @@ use std::path::Path;
 use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
-use dqlite::control::{FromNode, Stage, State};
 use dqlite::proto::{RequestKind, in_flight_record};
-use dqlite::{CrashReport, Event, Node, NodeBuilder, NodeError, Role};
+use dqlite::{CrashReport, Event, FromNode, Node, NodeBuilder, NodeError, Role, Stage, State};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::stat::Mode;
 use nix::unistd::{Pid, mkfifo};

@@ -13,9 +13,9 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use dqlite::blocking::Connection;
-use dqlite::control::State;
 use dqlite::{Config, Consistency, Node, NodeBuilder};
 use dqlite_client::admin::blocking::probe;
+use dqlite_control::State;
 use dqlite_proto::{Request, Role};
 use dqlite_testkit::cluster::{CLUSTER_TIMEOUT, await_that};
 use dqlite_testkit::{Cluster, ports, raw_client};

@@ -17,9 +17,9 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use dqlite::blocking::Connection;
-use dqlite::control::{Stage, State};
 use dqlite::{Config, Node, NodeBuilder, NodeError, Outcome};
 use dqlite_client::admin::blocking::Admin;
+use dqlite_control::{Stage, State};
 use dqlite_proto::{Header, NodeInfo, Request, RequestKind, Response, Role};
 use dqlite_testkit::cluster::{await_that, build_logged, pause};
 use dqlite_testkit::fake_server::{Act, FakeServer};

@@ -10,8 +10,8 @@ use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
 use dqlite::blocking::Connection;
-use dqlite::control::{FromNode, State};
 use dqlite::{Config, CrashReport, ErrorKind, Event, Node};
+use dqlite_control::{FromNode, State};
 use dqlite_proto::outcome::Retry;
 use dqlite_proto::{Code, Params, Request, ResponseKind, ValueRef};
 use dqlite_testkit::ports;

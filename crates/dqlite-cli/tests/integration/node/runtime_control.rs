@@ -10,8 +10,8 @@ use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
 use dqlite::blocking::Connection;
-use dqlite::control::{FromNode, State};
 use dqlite::{Changes, Event, Node, NodeError};
+use dqlite_control::{FromNode, State};
 use dqlite_testkit::cluster::await_that;
 use dqlite_testkit::{Cluster, ports};
 use nix::sys::signal::{SigSet, SigmaskHow, Signal, sigprocmask};

@@ -14,8 +14,8 @@ use std::process::{Command, Stdio};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 use std::time::{Duration, Instant};
 
-use dqlite::control::{FromNode, Stage, State};
 use dqlite::{Event, Node, NodeBuilder, NodeError};
+use dqlite_control::{FromNode, Stage, State};
 use dqlite_testkit::{ports, raw_client};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;

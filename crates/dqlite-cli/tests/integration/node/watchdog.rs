@@ -10,8 +10,8 @@ use std::path::Path;
 use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
-use dqlite::control::{FromNode, State};
 use dqlite::{Event, Node};
+use dqlite_control::{FromNode, State};
 use dqlite_testkit::{Cluster, ports};
 use nix::sys::ptrace;
 use nix::sys::resource::{Resource, getrlimit};

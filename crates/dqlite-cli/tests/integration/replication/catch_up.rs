@@ -19,8 +19,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use dqlite::blocking::Connection;
-use dqlite::control::FromNode;
 use dqlite::{Consistency, Event, NodeBuilder};
+use dqlite_control::FromNode;
 use dqlite_testkit::cluster::await_that;
 use dqlite_testkit::{Cluster, ports};
 

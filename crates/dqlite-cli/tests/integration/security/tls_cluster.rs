@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use dqlite::blocking::{Admin, Connection};
-use dqlite::control::FromNode;
 use dqlite::{Event, Node, NodeError, Role};
+use dqlite_control::FromNode;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 

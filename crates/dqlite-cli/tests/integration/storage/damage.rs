@@ -14,9 +14,9 @@ use std::time::Duration;
 use std::{fs, slice};
 
 use dqlite::blocking::Connection;
-use dqlite::control::{FromNode, Stage};
 use dqlite::{Config, Event, Node, NodeBuilder, NodeError};
 use dqlite_client::admin::blocking::Admin;
+use dqlite_control::{FromNode, Stage};
 use dqlite_testkit::cluster::await_that;
 use dqlite_testkit::{Cluster, needs, ports};
 use nix::sys::signal::{Signal, kill};

@@ -13,11 +13,11 @@ use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
 use dqlite::blocking::Connection;
-use dqlite::control::FromNode;
 use dqlite::{Config, Error, Event, NodeBuilder, Outcome};
 use dqlite_client::ErrorKind;
 use dqlite_client::admin::IfExists;
 use dqlite_client::admin::blocking::Admin;
+use dqlite_control::FromNode;
 use dqlite_log::names::SnapshotName;
 use dqlite_testkit::cluster::await_that;
 use dqlite_testkit::{Cluster, needs};

@@ -10,8 +10,8 @@ use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 use dqlite::blocking::{Connection, LocalCopies};
-use dqlite::control::FromNode;
 use dqlite::{Config, Consistency, Event, NodeBuilder, Outcome};
+use dqlite_control::FromNode;
 use dqlite_proto::Request;
 use dqlite_testkit::cluster::await_that;
 use dqlite_testkit::raw_client::RawClient;

@@ -13,9 +13,9 @@ use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 use dqlite::blocking::Connection;
-use dqlite::control::FromNode;
 use dqlite::{Config, Consistency, Event, Node, NodeBuilder, Outcome, TrailingStrategy};
 use dqlite_client::admin::blocking::Admin;
+use dqlite_control::FromNode;
 use dqlite_log::names;
 use dqlite_testkit::Cluster;
 use dqlite_testkit::cluster::await_that;

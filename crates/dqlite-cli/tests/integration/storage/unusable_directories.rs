@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use dqlite::blocking::Connection;
-use dqlite::control::Stage;
 use dqlite::{Config, Node, NodeBuilder, NodeError};
+use dqlite_control::Stage;
 use dqlite_testkit::{needs, ports};
 use tempfile::TempDir;
 
