@@ -463,6 +463,9 @@ class NodeStartError(NodeError):
     stage: str | None = None
     """The failed step, such as ``config data_dir locate engine bind``, or None."""
 
+    is_rejected: bool = False
+    """True if a shared node does not start with this program's settings, and keeps its own."""
+
 
 class EngineNotFoundError(NodeStartError):
     """The ``dqlite`` executable is missing or cannot be run."""

@@ -34,6 +34,19 @@ pub enum NodeError {
         /// All places that were searched, if the step was a search.
         tried: Vec<Tried>,
     },
+    /// A `shared` node does not start with this program's options or version. It keeps its former
+    /// ones, and goes on serving the other programs.
+    #[error("node {address} did not start: {}: {text}{}", .stage.name(), Places(.tried, .text))]
+    Rejected {
+        /// The address of the node.
+        address: String,
+        /// The step that failed.
+        stage: Stage,
+        /// The settings that differ, and the error of the node.
+        text: String,
+        /// All places that were searched, if the step was a search.
+        tried: Vec<Tried>,
+    },
     /// No usable libdqlite was found. Only an executable that loads libdqlite reports this.
     #[error("{text}{}", Places(.tried, .text))]
     EngineNotFound {

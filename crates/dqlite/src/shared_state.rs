@@ -85,6 +85,10 @@ pub(crate) struct NodeFailure {
     /// True if its data is damaged, and no other voter has it.
     #[serde(default)]
     pub(crate) needs_recovery: bool,
+    /// True if a shared node does not start with a program's settings, and keeps its former ones.
+    /// The supervisor of version 0.4.0 does not send this field.
+    #[serde(default)]
+    pub(crate) keeps_settings: Option<bool>,
 }
 
 impl NodeFailure {
@@ -96,6 +100,18 @@ impl NodeFailure {
             launch: false,
             was_killed: false,
             needs_recovery: false,
+            keeps_settings: Some(false),
+        }
+    }
+
+    /// Returns true if only the settings of one program have failed, and the shared node goes on.
+    pub(crate) fn is_rejection(&self) -> bool {
+        match self.keeps_settings {
+            Some(keeps_settings) => keeps_settings,
+            // The supervisor of 0.4.0 outlives a rolling upgrade, and says it in these words.
+            None => self
+                .text
+                .starts_with("the shared node keeps its former settings"),
         }
     }
 }

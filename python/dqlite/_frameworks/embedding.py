@@ -33,8 +33,6 @@ _CLUSTER_TIMEOUT_S: Final = 60.0
 """How long a command waits for the other machines, which may be starting, too."""
 _SERVICE_AFTER_S: Final = 10.0
 """A command that runs for so long is a service, such as a task worker, and keeps a node running."""
-_REJECTED: Final = "keeps its former settings"
-"""The supervisor says this if the node does not start with a program's options."""
 _RESERVED: Final = ("cluster", "data_dir", "shared", "unix_socket")
 
 
@@ -197,7 +195,7 @@ class Embedding:
             self._start(address)
         except exceptions.NodeError as error:
             # `migrate` must end the deployment, because the new server could not start either.
-            if _REJECTED in str(error):
+            if isinstance(error, exceptions.NodeStartError) and error.is_rejected:
                 raise
             _warn_of_no_node(error)
 

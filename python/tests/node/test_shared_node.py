@@ -203,8 +203,9 @@ def test_former_options_go_on_if_the_new_ones_do_not_start(worker, until):
 def test_each_failing_program_has_its_own_pause(worker, until):
     first = worker()
     for name in ["/no/such/one.so", "/no/such/other.so"] * 3:
-        with pytest.raises(dqlite.NodeStartError, match="former settings"):
+        with pytest.raises(dqlite.NodeStartError, match="former settings") as raised:
             worker(extensions=[name])
+        assert raised.value.is_rejected
         until(lambda: first.state == "ready")
 
     assert first.restarts == 8
@@ -308,5 +309,9 @@ def test_revoked_names_survive_a_crash_of_the_supervisor(worker, until, setter_l
 def test_failed_start_reaches_the_worker(worker):
     with pytest.raises(dqlite.NodeStartError, match="/bin/false: exit status: 1"):
         worker(executable="/bin/false")
-    with worker(shared=False), pytest.raises(dqlite.NodeStartError, match="in use by pid"):
+    with (
+        worker(shared=False),
+        pytest.raises(dqlite.NodeStartError, match="in use by pid") as raised,
+    ):
         worker()
+    assert not raised.value.is_rejected

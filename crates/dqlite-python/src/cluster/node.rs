@@ -385,6 +385,9 @@ pub(super) fn raise(py: Python<'_>, address: &str, id: u64, error: NodeError) ->
         NodeError::Config(_) => node("NodeConfigError"),
         NodeError::Launch { .. } => node("NodeStartError").with("stage", "launch"),
         NodeError::Start { stage, .. } => node("NodeStartError").with("stage", stage.name()),
+        NodeError::Rejected { stage, .. } => node("NodeStartError")
+            .with("stage", stage.name())
+            .with("is_rejected", true),
         NodeError::EngineNotFound { tried, .. } => {
             let tried: Vec<_> = tried.into_iter().map(|t| (t.place, t.reason)).collect();
             node("EngineNotFoundError")

@@ -139,21 +139,29 @@ impl Node {
 
     /// Returns the error of a start during which the node ended.
     fn start_error(&self, result: RunResult) -> NodeError {
+        let RunResult::Failed(failure) = result else {
+            return self.not_running("it was stopped meanwhile");
+        };
+
+        let (address, is_rejection) = (self.address().to_owned(), failure.is_rejection());
         let NodeFailure {
             stage,
             text,
             tried,
             launch,
             ..
-        } = match result {
-            RunResult::Failed(failure) => failure,
-            RunResult::Stopped(_) => return self.not_running("it was stopped meanwhile"),
-        };
+        } = failure;
         match stage {
+            _ if is_rejection => NodeError::Rejected {
+                address,
+                stage,
+                text,
+                tried,
+            },
             _ if launch => NodeError::Launch { text, tried },
             Stage::Locate => NodeError::EngineNotFound { text, tried },
             stage => NodeError::Start {
-                address: self.address().to_owned(),
+                address,
                 stage,
                 text,
                 tried,

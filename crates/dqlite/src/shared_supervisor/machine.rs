@@ -378,7 +378,7 @@ impl Machine {
 
     /// Gives the error to the workers whose change has not started.
     fn reject(&mut self, change: Change, failure: &NodeFailure) {
-        // Python's `embedding.py` knows the error by its first words.
+        // A worker of version 0.4.0 knows the error by its first words.
         let text = format!(
             "the shared node keeps its former settings, because it does not start with the new \
              ones ({}): {}",
@@ -387,6 +387,7 @@ impl Machine {
         );
         let mut failure = NodeFailure {
             text,
+            keeps_settings: Some(true),
             ..failure.clone()
         };
         self.workers.fail(&change.program, &failure);
