@@ -415,8 +415,8 @@ class Connection(SharedConnection[BlockingExecutor]):
         `timeout` seconds. In the mode ``"concurrent"``, a retry holds the write lock.
 
         After a failover during COMMIT, the next leader tells whether it has taken effect. That
-        stays unknown after a timeout, if only the connection breaks, and with older nodes. The call
-        then raises AmbiguousCommitError, unless it has a unique idempotency `token` (see
+        stays unknown after a timeout, if only the connection breaks, and with upstream nodes. The
+        call then raises AmbiguousCommitError, unless it has a unique idempotency `token` (see
         `dqlite.new_token`): the transaction is then retried if necessary, and applied exactly once.
         If an earlier call has used the token, this returns `if_applied`, or raises
         AlreadyAppliedError if that is not given.
@@ -496,8 +496,7 @@ class Connection(SharedConnection[BlockingExecutor]):
     def position(self) -> str:
         """Return a position that includes all that this connection has written or read.
 
-        Another process can give it to `wait_for_position`. NotSupportedError on upstream servers
-        and older nodes.
+        Another process can give it to `wait_for_position`. NotSupportedError on upstream servers.
         """
         return finish(watch.position(self._core))
 
@@ -523,8 +522,8 @@ class Connection(SharedConnection[BlockingExecutor]):
     def track_changes(self, table: str) -> None:
         """Make the leader record the changes of a table from now on, whichever client makes them.
 
-        Nothing happens if it does so already. NotSupportedError on upstream servers and older
-        nodes. Row counts and ``last_insert_rowid()`` ignore the feed's own writes.
+        Nothing happens if it does so already. NotSupportedError on upstream servers. Row counts and
+        ``last_insert_rowid()`` ignore the feed's own writes.
         """
         finish(changes.track(self._core, table, self._implicit()))
 

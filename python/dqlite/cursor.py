@@ -69,7 +69,7 @@ class Cursor(StreamedCursor):
     def lastrowid(self) -> int | None:
         """The row id of the last INSERT or REPLACE on this cursor, or None.
 
-        Upstream and older nodes do not report it after a statement with RETURNING. They are then
+        Upstream nodes do not report it after a statement with RETURNING. They are then
         asked, unless the connection has run other statements since.
         """
         returning, self._returning = self._returning, None

@@ -63,16 +63,16 @@ pub struct Capture {
     pub position: u64,
     /// The leader's time after it has pinned the states: they have no later commit.
     pub time: Time,
-    /// The leader's uptime at that time. Older versions send none.
+    /// The leader's uptime at that time. The reply may lack it.
     pub uptime: Option<Uptime>,
-    /// The past of the log. Older versions send none.
+    /// The past of the log. The reply may lack it.
     pub lineage: Option<Lineage>,
     /// Each database, with the pages that may differ from the capture before.
     pub databases: Vec<Change>,
     /// If true, `databases` has the dropped ones, and may lack those that are as in the capture
     /// before. The protocol has no such captures.
     pub is_partial: bool,
-    /// The names that are revoked in the cluster. Older versions send none.
+    /// The names that are revoked in the cluster. The reply may lack it.
     pub revoked: Option<Vec<String>>,
 }
 

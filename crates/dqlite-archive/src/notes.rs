@@ -1,8 +1,8 @@
 //! What a record says about clocks, timelines, retention, revocations and damage. PURE.
 //!
 //! A note is a name and some numbers, or a text. A file has it as the name of an extent without
-//! pages. Older versions pass over such extents, so all nodes can use the archive during a rolling
-//! upgrade.
+//! pages. A reader passes over the notes that it does not know, so all nodes can use the archive
+//! during a rolling upgrade.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::timeline::{Mark, Timeline};
 /// time of the state that the point has instead; `None` if it has no state of that database.
 pub(crate) type Behind = BTreeMap<String, Option<Time>>;
 
-/// The records of older versions have no notes.
+/// Stored records may have no notes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Notes {
     pub(crate) steady: Option<Time>,
@@ -73,7 +73,7 @@ impl Notes {
             notes.push(format!("setback {number} {} {}", from.0, to.0));
         }
         if let Some(names) = &self.revoked {
-            // The count tells an empty list from the silence of an older version.
+            // The count tells an empty list from a stored record without a list.
             notes.push(format!("revocations {}", names.len()));
             notes.extend(names.iter().map(|name| format!("revoked {name}")));
         }

@@ -33,7 +33,7 @@ pub struct Lineage {
 pub(crate) struct Timeline {
     /// The number of timelines before this one.
     pub(crate) number: u64,
-    /// `None` if only older versions have written the archive.
+    /// `None` if no stored record of the archive has a mark.
     pub(crate) mark: Option<Mark>,
     /// The recoveries that the archive has seen. Each begins a timeline only once.
     pub(crate) recoveries: Vec<u64>,
@@ -74,9 +74,9 @@ impl Timeline {
 
     /// Returns `None` if the log is refused.
     ///
-    /// `is_behind` says that the log ends before the position of the last point. For a leader of an
-    /// older version, which sends no lineage, nothing else is known. `stored` is the leadership of
-    /// the last point that this archiver has stored.
+    /// `is_behind` says that the log ends before the position of the last point. For a capture
+    /// without a lineage, nothing else is known. `stored` is the leadership of the last point that
+    /// this archiver has stored.
     pub(crate) fn admit(
         &self,
         log: Option<&Lineage>,

@@ -14,8 +14,8 @@ const EMPTY_DIGEST: &str = "00000000";
 #[derive(Default)]
 struct Lists<'m> {
     by_digest: BTreeMap<&'m str, Vec<&'m str>>,
-    too_old: Vec<&'m str>,
-    /// One of the members that are too old has TLS, so it may refuse names of its own.
+    without_list: Vec<&'m str>,
+    /// One of the members that tell no list has TLS, so it may refuse names of its own.
     may_hide_names: bool,
     has_replicated: bool,
 }
@@ -36,7 +36,7 @@ impl<'m> Lists<'m> {
                     .push(address);
                 lists.has_replicated |= revoked.replicated > 0;
             } else {
-                lists.too_old.push(address);
+                lists.without_list.push(address);
                 lists.may_hide_names |= member.report().is_some_and(|it| it.tls.is_some());
             }
         }
@@ -48,7 +48,7 @@ impl<'m> Lists<'m> {
 pub(super) fn revocation_faults(members: &[MemberHealth<'_>]) -> Vec<String> {
     let Lists {
         by_digest,
-        too_old,
+        without_list,
         has_replicated,
         ..
     } = Lists::of(members);
@@ -63,11 +63,11 @@ pub(super) fn revocation_faults(members: &[MemberHealth<'_>]) -> Vec<String> {
             groups.join(" and ")
         ));
     }
-    if has_replicated && !too_old.is_empty() {
+    if has_replicated && !without_list.is_empty() {
         faults.push(format!(
-            "credentials that were revoked for the cluster still work on {} (older or upstream), \
+            "credentials that were revoked for the cluster still work on {} (upstream), \
              unless tls_revoked names them there: upgrade",
-            too_old.join(", ")
+            without_list.join(", ")
         ));
     }
     faults
@@ -80,12 +80,12 @@ pub(super) fn unchecked_revocations(members: &[MemberHealth<'_>]) -> Option<Stri
     let may_differ = members.len() > 1 && (has_names || lists.may_hide_names);
 
     // With replicated names, these members are a fault.
-    if !may_differ || lists.has_replicated || lists.too_old.is_empty() {
+    if !may_differ || lists.has_replicated || lists.without_list.is_empty() {
         return None;
     }
     Some(format!(
-        "not checked on {} (older or upstream): whether tls_revoked has the same names",
-        lists.too_old.join(", ")
+        "not checked on {} (upstream): whether tls_revoked has the same names",
+        lists.without_list.join(", ")
     ))
 }
 

@@ -143,7 +143,7 @@ fn different_clusters(survey: &Survey) -> Option<(&Answer, &Answer)> {
     })
 }
 
-/// Older nodes have no id of the cluster, and the first nodes of all clusters have the same id.
+/// Upstream nodes have no id of the cluster, and the first nodes of all clusters have the same id.
 fn are_apart(one: &Answer, other: &Answer) -> bool {
     let (ours, theirs) = (one.members(), other.members());
     if ours.is_empty() || theirs.is_empty() || one.is_at(&other.address) {
@@ -306,7 +306,7 @@ fn unchecked(members: &[MemberHealth<'_>]) -> Option<String> {
     };
     let names: Vec<&str> = old.iter().map(|member| &*member.info.address).collect();
     let names = names.join(", ");
-    (!old.is_empty()).then(|| format!("not checked on {names} (older or upstream): {what}"))
+    (!old.is_empty()).then(|| format!("not checked on {names} (upstream): {what}"))
 }
 
 /// The diagnosis if a node follows a leader that does not answer the caller.
@@ -377,8 +377,8 @@ fn without_leader(members: &[MemberHealth<'_>]) -> Diagnosis {
     }
 }
 
-/// Returns true if the member has been without a leader for longer than an election takes. Of older
-/// nodes, only voters would know one, and they do not tell since when.
+/// Returns true if the member has been without a leader for longer than an election takes. Of
+/// upstream nodes, only voters would know one, and they do not tell since when.
 fn has_searched_in_vain(member: &MemberHealth<'_>) -> bool {
     is_up(member)
         && !stands_apart(member)

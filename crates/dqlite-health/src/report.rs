@@ -67,7 +67,7 @@ pub(super) struct Node {
     pub(super) cluster_id: Option<String>,
     pub(super) address: String,
     pub(super) version: Option<String>,
-    /// `None` for version 0.1.0.
+    /// `None` if the status lacks it.
     pub(super) build: Option<String>,
     pub(super) state: String,
     /// How long it has been in this state.

@@ -31,7 +31,7 @@ pub struct Answer {
     pub metadata: Option<Metadata>,
     /// How long it took to answer.
     pub took: Duration,
-    /// `None` for an older or upstream node.
+    /// `None` for an upstream node.
     pub report: Option<Report>,
 }
 

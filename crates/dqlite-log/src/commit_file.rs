@@ -3,8 +3,8 @@
 //! No commit waits for the file, so a crash can leave an older history, or none. It never names an
 //! entry that the log has not synced before. So a log that ends earlier has lost entries.
 //!
-//! The name is that of a temporary file. Older versions remove it at their start, as they must:
-//! they could replace the log, and would leave a history that is no longer true.
+//! The name is that of a temporary file. Version 0.4.0 removes it at its start after a downgrade,
+//! as it must: it could replace the log, and would leave a history that is no longer true.
 
 use std::io::{self, ErrorKind};
 

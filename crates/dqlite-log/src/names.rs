@@ -30,9 +30,9 @@ pub const PAGES: &str = "pages";
 pub const ASIDE_PREFIX: &str = "corrupt-";
 /// The names of files that each start removes begin with this.
 pub const TEMPORARY_PREFIX: &str = "tmp-";
-/// A temporary file that a start keeps. Older versions remove it.
+/// A temporary file that a start keeps. Upstream removes it.
 pub const RESERVE: &str = "tmp-reserve";
-/// The history of the commits. A start keeps it, too, and older versions remove it.
+/// The history of the commits. A start keeps it, too, and version 0.4.0 removes it.
 pub const COMMITTED: &str = "tmp-committed";
 /// The spare segments have this prefix and a number. A start removes them.
 pub const SPARE_PREFIX: &str = "tmp-segment-";

@@ -73,13 +73,13 @@ pub enum Violation {
     /// The connection has functions, and the server cannot call them.
     #[error(
         "this server cannot call functions, collations or an authorizer of the client; \
-         it is an upstream server or an older node"
+         it is an upstream server"
     )]
     NoFunctions,
     /// The statement would read 0 instead of the id of an earlier session's insert.
     #[error(
         "last_insert_rowid() is not known, because the connection has lost its session, and the \
-         new leader is an upstream server or an older node; take the id from the insert's result"
+         new leader is an upstream server; take the id from the insert's result"
     )]
     LostRowid,
     /// A transaction has begun on the near node, and the server cannot continue it.

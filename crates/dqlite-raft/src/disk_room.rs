@@ -50,7 +50,7 @@ impl DiskRoom {
         IS_KNOWN | change | growth
     }
 
-    /// The room in the features of an answer. Upstream and earlier nodes tell none.
+    /// The room in the features of an answer. Upstream nodes tell none.
     pub(crate) const fn decode(features: u64) -> Self {
         if features & IS_KNOWN == 0 {
             return Self::UNLIMITED;

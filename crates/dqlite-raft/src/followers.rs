@@ -159,7 +159,7 @@ impl Follower {
         self.features = Some(answer.features);
         self.answered = Some(now);
 
-        // Earlier versions tell no room, but they do tell that they take no entries.
+        // A member that takes no entries has no room, whatever it tells.
         self.last_room = if self.is_unwritable() || self.has_full_log() {
             DiskRoom::NONE
         } else {

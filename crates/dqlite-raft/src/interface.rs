@@ -61,7 +61,7 @@ pub enum Change {
     Transfer(u64),
 }
 
-/// What a node does with entries that have differences. Upstream and earlier nodes refuse them.
+/// What a node does with entries that have differences. Upstream nodes refuse them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Differences {
     /// No such entry may reach the node.
@@ -126,7 +126,7 @@ pub trait StateMachine: Send + Sync {
     /// Checks an entry from another node before it enters the log.
     fn check(&self, entry: &[u8]) -> io::Result<()>;
     /// Returns true if the machine keeps the announced entries for its readers. Otherwise the node
-    /// neither holds, grants nor inherits read permits, like an earlier version.
+    /// neither holds, grants nor inherits read permits, like an upstream node.
     fn knows_permits(&self) -> bool {
         false
     }
@@ -156,7 +156,7 @@ pub trait StateMachine: Send + Sync {
         None
     }
     /// Returns false for an entry that upstream nodes cannot apply. A snapshot replaces it at once,
-    /// so that neither a new member nor an older program gets it.
+    /// so that neither a new member nor an upstream node gets it.
     fn is_portable(&self, _entry: &[u8]) -> bool {
         true
     }

@@ -370,7 +370,7 @@ impl Store {
 
         // This draft gives its pages away. It is emptied first, because the second step wakes its
         // author, who deletes what it still finds there. Other drafts need that deletion, because
-        // earlier versions do not know their names, and all members must do the same.
+        // stored logs rely on it, and all members must do the same.
         if source.name == FIRST_DRAFT {
             source.forget();
         }

@@ -105,7 +105,7 @@ fn by_peer(alert: AlertDescription) -> String {
         | AlertDescription::CertificateUnknown
         | AlertDescription::AccessDenied => "peer refuses our certificate",
         AlertDescription::UnsupportedCertificate => {
-            "peer refuses our certificate for this purpose; older nodes refuse limited credentials"
+            "peer refuses our certificate for this purpose"
         }
         AlertDescription::NoApplicationProtocol => {
             "peer has no secret and no certificate: it speaks no TLS here; give it the cluster's \

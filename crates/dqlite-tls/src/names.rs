@@ -54,7 +54,7 @@ impl Facts {
         names.any(|name| name_matches(name, pattern))
     }
 
-    /// In earlier releases, only `Acme` revokes `CN=Acme, Inc.`. An upgrade must not undo that.
+    /// A stored revocation may have `Acme` for `CN=Acme, Inc.`. An upgrade must not undo that.
     fn common_name_before_comma(&self) -> Option<&str> {
         let mut parts = self.subject.split(", ");
         parts.find_map(|part| part.strip_prefix("CN="))

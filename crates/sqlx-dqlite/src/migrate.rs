@@ -1,9 +1,9 @@
 //! Migrations that several programs can run at the same time.
 //!
-//! A run holds the lease of migrations, so the other programs wait for it. Programs of earlier
-//! versions take no lease. So a program also inserts the row of a migration into the history first,
-//! and only the program that has inserted the row runs the migration. Usually both are one
-//! transaction. The row of a migration without a transaction has `success = FALSE` meanwhile.
+//! A run holds the lease of migrations, so the other programs wait for it. A run can lose its
+//! lease. So a program also inserts the row of a migration into the history first, and only the
+//! program that has inserted the row runs the migration. Usually both are one transaction. The row
+//! of a migration without a transaction has `success = FALSE` meanwhile.
 
 use std::time::{Duration, Instant};
 
@@ -25,8 +25,8 @@ type Step<'e, T> = BoxFuture<'e, Result<T, MigrateError>>;
 
 /// A program without the lease may hold the write lock for this time.
 const LOCK_TIMEOUT: Duration = Duration::from_mins(10);
-/// Beside the holder of the lease, an unfinished migration is that of an earlier version, or that
-/// of a program that has died. After this time, it counts as the latter.
+/// Beside the holder of the lease, an unfinished migration is that of a run that has lost its
+/// lease, or that of a program that has died. After this time, it counts as the latter.
 const UNFINISHED_TIMEOUT: Duration = Duration::from_mins(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The columns are those of sqlx's SQLite driver, so an imported database keeps its history.

@@ -123,7 +123,7 @@ class SharedConnection(Generic[E]):
         The node calls this client while the statement runs, so each call costs a round trip. An
         exception fails the statement, and is the ``__cause__`` of its error. `func` must not use
         this connection. Functions survive reconnects; for a pool, define them in its `init`.
-        NotSupportedError on upstream servers and older nodes.
+        NotSupportedError on upstream servers.
         """
         self._core.define("deterministic" if deterministic else "scalar", name, narg, func)
 

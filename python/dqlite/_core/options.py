@@ -120,7 +120,7 @@ class Options(NamedTuple):
         return [] if self.consistency == "local" else settings
 
     def busy_timeout_setting(self) -> str:
-        """Return the statement that tells the node. Upstream and older nodes ignore it."""
+        """Return the statement that tells the node. Upstream nodes ignore it."""
         return f"PRAGMA dqlite_busy_timeout = {math.ceil(self.busy_timeout * 1000)}"
 
 

@@ -1,6 +1,6 @@
 """PRAGMAs that applications send to SQLite and that a dqlite server refuses.
 
-Nodes accept the everyday ones. For upstream servers and older nodes, the client runs the same
+Nodes accept the everyday ones. For upstream servers, the client runs the same
 substitutes. `busy_timeout` sets an option of the client.
 """
 

@@ -220,7 +220,7 @@ def _stored_definitions(conn: Connection, queue: Queue) -> dict[str, tuple[Any, 
     if not table:
         return {}
 
-    # A table that version 0.1 has stored lacks the priority until its migration.
+    # A stored table may lack the priority until its migration.
     query = _DEFINITIONS.format(priority="coalesce(priority, 0)" if "priority" in table else "0")
     return {name: tuple(columns) for name, *columns in conn.fetch(query, [queue.name])}
 

@@ -80,7 +80,7 @@ class SQLAggregateCompiler(compiler.SQLAggregateCompiler, SQLCompiler):
 def _with_fallback(connection: Any, execute: Callable[[], Any]) -> Any:
     """Compile and run a statement; again in plain SQL if the node lacks a built-in function.
 
-    After a failover, the leader may be an older node. The failed statement has changed nothing.
+    After a failover, the leader may be an upstream node. The failed statement has changed nothing.
     """
     try:
         return execute()

@@ -66,7 +66,7 @@ def run_atomic(
     function raises TransactionManagementError.
 
     After a failover during the COMMIT, the next leader tells whether it has taken effect. That
-    stays unknown after a timeout, if only the connection breaks, and with older nodes. With a
+    stays unknown after a timeout, if only the connection breaks, and with upstream nodes. With a
     `token`, which must be unique for the intended effect (see `dqlite.new_token`), that is checked
     and the transaction takes effect exactly once. Without one, OperationalError is raised; its
     ``__cause__`` is an AmbiguousCommitError. If an earlier call has already used the token, the

@@ -85,7 +85,7 @@ def run_transaction(
     runs in the engine's own mode and level, and the token is stored at its end.
 
     After a failover during the COMMIT, the next leader tells whether it has taken effect. That
-    stays unknown after a timeout, if only the connection breaks, and with older nodes. With a
+    stays unknown after a timeout, if only the connection breaks, and with upstream nodes. With a
     `token`, which must be unique for the intended effect (see `dqlite.new_token`), that is checked
     and the transaction takes effect exactly once. Without one, the error is raised: its ``orig`` is
     an AmbiguousCommitError. If an earlier call has already used the token, the result is

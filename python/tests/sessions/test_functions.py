@@ -224,7 +224,7 @@ def test_other_servers_refuse_functions_and_nul(relay, database):
         conn.set_authorizer(hide_secret)
         relay.hides_capabilities = True
         relay.cut()
-        with pytest.raises(dqlite.NotSupportedError, match="upstream server or an older node"):
+        with pytest.raises(dqlite.NotSupportedError, match="is an upstream server"):
             conn.fetchval("SELECT 1")
         conn.set_authorizer(None)
         with pytest.raises(dqlite.NotSupportedError, match="cannot call functions"):

@@ -140,7 +140,7 @@ struct Model {
     boot: u64,
     is_idle: bool,
     position: u64,
-    /// `None` for an older version.
+    /// `None` for a capture without it.
     lineage: Option<Lineage>,
     databases: Databases,
     states: BTreeMap<Time, Databases>,

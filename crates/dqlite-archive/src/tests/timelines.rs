@@ -46,7 +46,7 @@ fn old_copy_is_refused_also_when_its_log_is_longer() {
     let mut copy = copy_of(&model);
     model.archive(&memory.archive(), 1).unwrap();
     assert_refused(&mut copy, &memory);
-    // The mark outlasts a leader of an older version, and the expiry of its record.
+    // The mark outlasts a capture without a lineage, and the expiry of its record.
     let lineage = model.lineage.take();
     model.archive(&memory.archive(), 1).unwrap();
     memory.archive().compact(Duration::ZERO).unwrap();

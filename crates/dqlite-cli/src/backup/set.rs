@@ -58,7 +58,7 @@ struct Entry {
     name: String,
     file: String,
     sha256: String,
-    /// Saves retention a look into each file of each set. Sets of earlier versions lack it.
+    /// Saves retention a look into each file of each set. Stored sets may lack it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     fullness: Option<Fullness>,
 }

@@ -74,7 +74,7 @@ fn is_equal(ours: &rusqlite::Row<'_>, theirs: &Row, column: usize) -> bool {
         (LocalValue::Null, ValueRef::Null) => true,
         (LocalValue::Integer(ours), ValueRef::Integer(theirs)) => ours == theirs,
         (LocalValue::Real(ours), ValueRef::Float(theirs)) => ours.to_bits() == theirs.to_bits(),
-        // Upstream servers and older nodes send text up to the first NUL character.
+        // Upstream servers send text up to the first NUL character.
         (LocalValue::Text(ours), ValueRef::Text(theirs)) => {
             ours == theirs || ours.split(|byte| *byte == 0).next() == Some(theirs)
         }

@@ -20,7 +20,7 @@ use crate::cli::failure::Result;
 use crate::cli::progress::{Progress, counted};
 use crate::cli::retry::patiently;
 
-/// The codes of a caller without the right, of a leader that is too old, and of a name that would
+/// The codes of a caller without the right, of an upstream leader, and of a name that would
 /// lock out a member.
 const REFUSALS: [Code; 3] = [Code::AUTH, Code::NOTFOUND, Code::ERROR];
 

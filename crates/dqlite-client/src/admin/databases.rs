@@ -54,7 +54,7 @@ pub(super) fn list(response: Response, address: &str) -> Result<Vec<DatabaseInfo
 /// The refusal in place of a request that a node does not know.
 pub(crate) fn unsupported(kind: RequestKind, address: &str) -> Error {
     let message = format!(
-        "refused: an upstream or earlier node does not know {}; upgrade it, or transfer the \
+        "refused: an upstream node does not know {}; upgrade it, or transfer the \
          leadership to a node of this version",
         kind.name().unwrap_or_default()
     );

@@ -77,7 +77,7 @@ pub fn retain(bytes: u64) -> Vec<String> {
 /// Explains the message with which a server has refused one of the queries, if it can.
 pub fn explain(message: &str, after: Option<Cursor>) -> Option<Error> {
     if message.starts_with("no such function") && message.contains(SUPPORT_FUNCTION) {
-        let text = "the server has no change feed: it is an upstream or older node, and does not \
+        let text = "the server has no change feed: it is an upstream node, and does not \
                     record changes. Transfer leadership to a node of this version";
         return Some(Error::new(ErrorKind::Unsupported, text));
     }

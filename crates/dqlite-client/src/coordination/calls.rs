@@ -84,7 +84,7 @@ pub enum Finish {
 pub enum Trouble {
     /// The table of jobs does not exist yet.
     NoJobs,
-    /// Another table is missing, or a table is that of an older version.
+    /// Another table is missing, or a stored table needs its migration.
     OldSchema,
     /// The wait for the write lock has timed out.
     Busy,

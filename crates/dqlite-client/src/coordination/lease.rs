@@ -23,8 +23,7 @@ macro_rules! stamp {
 }
 
 /// Creates or migrates the tables. A released lease keeps its row, so that its token goes on
-/// rising. Older versions cannot insert into a wider `_dqlite_leases`, so a second table has the
-/// other columns.
+/// rising. The stored `_dqlite_leases` keeps its columns, and a second table has the others.
 #[rustfmt::skip]
 pub const SCHEMA: &[&str] = &[
     "CREATE TABLE IF NOT EXISTS _dqlite_leases (name TEXT PRIMARY KEY, token INTEGER NOT NULL, \
@@ -56,8 +55,8 @@ pub const READ: &str = concat!(
 /// Returns token, process and value of the holder, or no row. It takes only the name.
 pub const HOLDER: &str = "SELECT token, process, value FROM _dqlite_leases \
     LEFT JOIN _dqlite_lease_holders USING (name, token) WHERE name = ?1 AND holder IS NOT NULL";
-/// Returns all held leases, for operators. It has no parameters. The second version is for older
-/// tables.
+/// Returns all held leases, for operators. It has no parameters. The second version is for stored
+/// tables before their migration.
 #[rustfmt::skip]
 pub const HOLDERS: [&str; 2] = [
     concat!(

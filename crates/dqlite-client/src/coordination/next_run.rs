@@ -42,7 +42,7 @@ pub(super) const READ: &str = concat!(
 pub(super) const READ_COLUMNS: usize = 10;
 
 /// Returns the queue and the [`NextRun`] of each schedule that may be overdue without a due job.
-/// The second version is for older tables.
+/// The second version is for stored tables before their migration.
 #[rustfmt::skip]
 pub(super) const READ_UNSETTLED: [&str; 2] = [
     concat!(

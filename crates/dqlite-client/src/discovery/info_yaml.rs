@@ -1,6 +1,6 @@
 //! `info.yaml`: the identity of a directory, in exactly the format of go-dqlite.
 
-/// Follows the id in a directory of format 2, so that older versions cannot parse the file.
+/// Follows the id in a directory of format 2, so that go-dqlite cannot parse the file.
 #[doc(hidden)]
 pub const FORMAT_2_MARK: &str = " in format 2";
 /// The first line while the log may have entries with differences. It is no valid YAML.

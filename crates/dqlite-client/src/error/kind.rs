@@ -40,7 +40,7 @@ pub enum ErrorKind {
     /// The change feed cannot continue at a cursor: it is too old or from another history, or the
     /// next transaction has changed too many rows.
     ChangeCursor,
-    /// The server lacks this feature: it is an upstream or older node.
+    /// The server lacks this feature: it is an upstream node.
     Unsupported,
 }
 

@@ -1,7 +1,7 @@
 //! The lease that a run of sqlx's or refinery's migrations holds, as Django's and Alembic's do.
 //!
 //! The lease only makes runs wait for each other. The row of each migration in the history keeps
-//! that migration from running twice, also beside programs of earlier versions, which take none.
+//! that migration from running twice, also after a run has lost its lease.
 
 use std::sync::Arc;
 

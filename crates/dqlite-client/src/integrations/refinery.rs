@@ -32,7 +32,7 @@ use crate::connection::tokio::Connection;
 use crate::error::{Error, Result};
 use crate::types::row::Row;
 
-/// A program of an earlier version takes no lease, and may hold the write lock for this time.
+/// A run that has lost its lease, or another writer, may hold the write lock for this time.
 const LOCK_TIMEOUT: Duration = Duration::from_mins(10);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 

@@ -26,7 +26,7 @@ pub const INSERT: &str = "INSERT INTO _dqlite_tokens (token, at) \
     VALUES (?, CAST(strftime('%s', 'now') AS INTEGER))";
 /// Removes old tokens. The parameters are the minimum age in seconds and the maximum number.
 ///
-/// Earlier versions of the Django backend stored the time 0. The age of these tokens is unknown, so
+/// Stored tokens of the Django backend may have the time 0. The age of these tokens is unknown, so
 /// only a call without a maximum, -1, removes them.
 pub const FORGET: &str = "DELETE FROM _dqlite_tokens WHERE token IN \
     (SELECT token FROM _dqlite_tokens \

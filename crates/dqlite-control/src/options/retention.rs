@@ -2,7 +2,7 @@
 //!
 //! `archive_keep = 90` looks like 90 days, and would keep 90 seconds. So a program must give a
 //! short time its unit. The node gets plain seconds, and takes any that are in range: a shared
-//! node may have inherited them from a program of an earlier version, and must still be upgraded.
+//! node may have inherited them from a program of version 0.4.0, and must still be upgraded.
 
 use dqlite_client::internal::duration::{self, BareNumber};
 use serde_json::Value;

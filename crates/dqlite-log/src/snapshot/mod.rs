@@ -69,7 +69,7 @@ pub struct Description {
 }
 
 /// Turns the content of a snapshot into a state. The flag is true if a checksum covers the content;
-/// some snapshots of upstream and of earlier versions have none. An error counts as damage, unless
+/// some stored snapshots, and some of upstream, have none. An error counts as damage, unless
 /// it comes from [`disk_failure`].
 pub type Decode<'a, T> = &'a (dyn Fn(&mut dyn Read, bool) -> io::Result<T> + Sync);
 

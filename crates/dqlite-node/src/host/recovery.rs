@@ -32,7 +32,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Refuses a directory that is marked as damaged. Its files may look intact.
 pub(crate) fn check(dir: &DataDir) -> Result<(), HostError> {
-    // The mark has no effect here, but it would stop the older version after a downgrade.
+    // A stored directory may have this mark, which has no effect.
     let _ = std::fs::remove_file(dir.path().join(damaged_data::LOST_TABLE));
 
     damaged_data::marked(dir.path()).map_or(Ok(()), |damage| {

@@ -1,7 +1,7 @@
 //! Gives the cluster its id, and reads it from the log.
 //!
 //! The id is a table in an internal database, so raft replicates it like any data, also through
-//! upstream and earlier nodes. A leader that has applied all older entries and finds no id writes
+//! upstream nodes. A leader that has applied all older entries and finds no id writes
 //! one. So two nodes of one cluster never read different ids.
 
 use std::error::Error;

@@ -132,7 +132,7 @@ fn told_room_bytes(status: &Value, grows: bool) -> u64 {
         // The file system has no size.
         Some(Value::Null) => u64::MAX,
         Some(bytes) => bytes.as_u64().unwrap_or(0),
-        // An earlier version does not tell.
+        // A voter that tells no room is no successor for lack of space.
         None => 0,
     }
 }

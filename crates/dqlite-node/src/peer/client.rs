@@ -225,7 +225,7 @@ impl PeerClient {
         self.reply_within(self.limit + extra_time).await.map(Some)
     }
 
-    /// The status document of the node; `None` if it is an upstream node or too old to send one.
+    /// The status document of the node; `None` if it is an upstream node.
     /// Unless `commit_timeout` is zero, a leader first tries this long to commit an empty entry.
     pub(crate) async fn status(
         &mut self,

@@ -6,7 +6,7 @@
 //! u64 1 if the recipient has answered, the history of the sender's commits
 //! ```
 //!
-//! The first two fields are those of CONNECT. Upstream and earlier nodes send only these, and
+//! The first two fields are those of CONNECT. Upstream nodes send only these, and
 //! ignore the rest.
 
 use dqlite_log::CommitHistory;
@@ -25,7 +25,7 @@ pub(crate) struct Introduction {
     pub(crate) cluster: Option<ClusterId>,
     /// True if the sender has had a message of raft from the recipient.
     pub(crate) has_answered: bool,
-    /// Only a stream of raft has one, and none of an earlier node.
+    /// Only a stream of raft has one, and none of upstream or of version 0.4.0.
     pub(crate) history: CommitHistory,
 }
 

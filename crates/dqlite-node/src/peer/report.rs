@@ -10,7 +10,7 @@ use super::client::{PeerClient, PeerError};
 use super::cluster_id::ClusterId;
 use crate::config::address::canonical;
 
-/// Upstream and earlier nodes tell only their leader and their members.
+/// Upstream nodes tell only their leader and their members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Report {
     /// Its id and its advertised address.

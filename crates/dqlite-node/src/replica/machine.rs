@@ -110,7 +110,7 @@ impl Machine {
     }
 
     /// Decides whether the node takes entries with differences. It may do so only if the mark in
-    /// its directory keeps older versions away.
+    /// its directory keeps upstream away.
     pub(crate) fn choose_differences(&self, are_wanted: bool) {
         let directory = &*self.directory;
         let is_marked = format_mark::is_set(directory, Mark::Differences);
@@ -257,7 +257,7 @@ impl StateMachine for Machine {
 
     fn check(&self, entry: &[u8]) -> io::Result<()> {
         // The leader may still believe a late answer of this node's former process. Without its
-        // mark, the directory would not keep an older version from that entry.
+        // mark, the directory would not keep upstream from that entry.
         if self.differences() == Differences::Refused && self.expanded_bytes(entry).is_some() {
             return Err(io::Error::other("this node takes only whole pages"));
         }

@@ -396,14 +396,14 @@ mod tests {
         }
     }
 
-    /// Members of an earlier version, which send single pages and rewrite none.
+    /// Members that send single pages and rewrite none.
     #[derive(Default)]
-    struct OldMembers {
+    struct SinglePageMembers {
         indexes: Vec<u8>,
         requests: u32,
     }
 
-    impl Members for OldMembers {
+    impl Members for SinglePageMembers {
         fn ask(&mut self, request: &BlockRequest) -> Vec<Vec<u8>> {
             self.requests += 1;
             let index = u8::try_from(request.indexes[0]).unwrap();
@@ -466,7 +466,7 @@ mod tests {
     #[test]
     fn lasting_damage_costs_few_requests_and_is_repaired_when_a_peer_returns() {
         let (store, damaged) = (damaged_store(b"a"), DamagedDatabases::default());
-        let requests_in = |rounds, members: &mut OldMembers| {
+        let requests_in = |rounds, members: &mut SinglePageMembers| {
             members.requests = 0;
             for _ in 0..rounds {
                 damaged.repair(&store, members);
@@ -474,7 +474,7 @@ mod tests {
             members.requests
         };
 
-        let mut members = OldMembers::default();
+        let mut members = SinglePageMembers::default();
         assert_eq!(requests_in(1, &mut members), MAX_MISSES + 1);
         requests_in(EAGER_ROUNDS, &mut members);
         assert_eq!(
@@ -496,7 +496,7 @@ mod tests {
 
         for _ in 0..LASTING_ROUNDS {
             assert!(!damaged.has_any_lasting_loss());
-            damaged.repair(&store, &mut OldMembers::default());
+            damaged.repair(&store, &mut SinglePageMembers::default());
         }
         assert!(damaged.has_any_lasting_loss());
         assert!(damaged.names().is_empty());
@@ -548,7 +548,7 @@ mod tests {
     #[test]
     fn pages_that_nobody_has_hold_up_no_later_page() {
         let (store, damaged) = (damaged_store(b"a"), DamagedDatabases::default());
-        let mut members = OldMembers::default();
+        let mut members = SinglePageMembers::default();
         members.indexes.push(DAMAGED_PAGES);
 
         for _ in 0..u32::from(DAMAGED_PAGES).div_ceil(MAX_MISSES) {

@@ -77,7 +77,7 @@ impl Snapshot for StoreSnapshot {
         let (_, root) = self.store_with(|store, states| store.checkpoint(states, pace))?;
         if format_mark::set(&*self.directory, Mark::PageFile)? {
             tracing::info!(
-                "the data is now in the page file (format 2); older versions open this directory \
+                "the data is now in the page file (format 2); upstream opens this directory \
                  only after `dqlite convert`"
             );
         }

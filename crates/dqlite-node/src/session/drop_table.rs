@@ -21,7 +21,7 @@ const SUPPORT_FUNCTION: &str = "dqlite_guards_drops";
 
 /// Lets the client of a new connection learn that the node has the rule.
 pub(super) fn announce(connection: &Connection) -> rusqlite::Result<()> {
-    // A view or an index that called it would fail on older nodes.
+    // A view or an index that called it would fail on nodes of upstream and of version 0.4.0.
     let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_DIRECTONLY;
     let sqlite = connection.sqlite();
     sqlite.create_scalar_function(SUPPORT_FUNCTION, 0, flags, |_| Ok(true))

@@ -89,7 +89,7 @@ pub(super) fn wait_for_trial(replica: &Replica, trial: &Trial) -> Result<(), Fai
 }
 
 /// Refuses at once what this node could not confirm. A transaction must not begin here then: an
-/// older leader could not continue it.
+/// upstream leader could not continue it.
 pub(super) fn check_available(replica: &Replica) -> Result<(), Failure> {
     if replica.freshness.is_stopping() {
         return Err(refuse("it stops", replica));

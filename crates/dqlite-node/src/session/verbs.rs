@@ -94,7 +94,7 @@ pub(super) fn changes_triggers(text: &str) -> bool {
 }
 
 /// The value of the PRAGMA by which a driver switches foreign keys in a transaction that it has
-/// begun by itself. For SQLite, and for older nodes, the last words are a comment.
+/// begun by itself. For SQLite, and so for upstream, the last words are a comment.
 pub(super) fn foreign_keys_at_once(text: &str) -> Option<bool> {
     match text {
         "PRAGMA foreign_keys = ON /* at once */" => Some(true),

@@ -42,7 +42,7 @@ impl Disk {
         }
     }
 
-    /// Checks that older versions refuse the directory if its log has differences. A new directory
+    /// Checks that upstream refuses the directory if its log has differences. A new directory
     /// gets the file for that mark.
     pub(super) fn check_mark(&self, own: &Peer) {
         let files = self.directory.list().expect("the disk is in memory");

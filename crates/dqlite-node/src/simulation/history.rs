@@ -78,7 +78,7 @@ pub(super) struct Counts {
     pub(super) paged_snapshots: u64,
     pub(super) sweeps: u64,
     pub(super) repairs: u64,
-    /// How often a leader has given uncommitted entries whole pages, for an older member.
+    /// How often a leader has given uncommitted entries whole pages, for an upstream member.
     pub(super) substitutions: u64,
     /// The entries in which a leader has rewritten lost pages.
     pub(super) rewrites: u64,

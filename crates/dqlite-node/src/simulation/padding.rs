@@ -80,7 +80,7 @@ impl StateMachine for PaddedMachine {
     }
 
     fn check(&self, entry: &[u8]) -> io::Result<()> {
-        // An older version would refuse the message, and upstream would stop.
+        // Upstream would stop at the message.
         let is_refused = self.machine.differences() == Differences::Refused;
         assert!(
             !is_refused || self.machine.expanded_bytes(entry).is_none(),

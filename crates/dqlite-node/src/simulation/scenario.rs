@@ -77,7 +77,7 @@ pub(super) enum ReceiptFault {
     SmallTables,
     /// Some processes write no trailers, and answer no questions.
     OlderMembers,
-    /// An entry reaches a member without its trailer, as after an older node has rewritten it.
+    /// An entry reaches a member without its trailer, as after an upstream node rewrote it.
     LostTrailers,
 }
 

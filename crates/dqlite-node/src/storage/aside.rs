@@ -1,4 +1,4 @@
-//! Reports the damaged files that a salvage, or the start of an older version, has set aside.
+//! Reports the damaged files that are set aside, by a salvage or in a stored directory.
 
 use std::collections::BTreeSet;
 use std::io;

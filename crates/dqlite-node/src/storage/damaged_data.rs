@@ -19,8 +19,9 @@ use dqlite_log::{Damage, SystemDirectory};
 
 use crate::time::unix_ms;
 
-/// Version 0.1.0 wrote this mark when it could not read an inner node, also after a passing error.
-/// A start removes the mark. The node finds real damage again, and repairs it while it runs.
+/// A stored directory may have this mark for an inner node that could not be read, also after a
+/// passing error. A start removes the mark. The node finds real damage again, and repairs it while
+/// it runs.
 pub(crate) const LOST_TABLE: &str = "pages.damaged";
 const UNFINISHED: &str = "damaged.part";
 const PREFIX: &str = "damaged-";

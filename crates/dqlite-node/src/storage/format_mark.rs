@@ -1,9 +1,8 @@
-//! Keeps older versions away from a directory that they cannot read.
+//! Keeps upstream away from a directory that it cannot read.
 //!
-//! An older node would take a root or an entry with differences for damage, move the data aside,
-//! and join again. An `info.yaml` that it cannot parse stops it before it touches a file. So that
-//! file gets a mark before the first such thing is written, and keeps the mark until the last one
-//! is removed.
+//! An upstream node would take a root or an entry with differences for damage. An `info.yaml` that
+//! it cannot parse stops it before it touches a file. So that file gets a mark before the first
+//! such thing is written, and keeps the mark until the last one is removed.
 
 use std::io::{self, ErrorKind};
 

@@ -318,7 +318,7 @@ impl Inspection {
         }
     }
 
-    /// An earlier version copied the data of another member into the directory.
+    /// A stored directory may have an interrupted copy of another member's data.
     fn check_copy(&mut self) {
         if self.path.join("copy").exists() {
             let problem = "a complete copy of another member's data has not replaced the old data";

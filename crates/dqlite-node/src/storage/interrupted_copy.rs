@@ -1,4 +1,4 @@
-//! Cleans a directory in which an earlier version was copying the files of another member.
+//! Cleans a stored directory that has an interrupted copy of another member's files.
 //!
 //! ```text
 //! copy.part/  an incomplete copy

@@ -3,7 +3,7 @@
 //!
 //! Each reply is FILES with a file for each item. The file has the fields of the item in their
 //! order: a number or a time in microseconds is a word, and a text is a blob. Later fields are
-//! ignored. The fields after `later` in an item are missing in the replies of earlier nodes.
+//! ignored. The fields after `later` in an item may be missing.
 
 use std::time::Duration;
 

@@ -13,8 +13,8 @@
 //! +---------------------------------------------------------------+
 //! ```
 //!
-//! The bits stand for INTERRUPT, the copying of files, and the requests 20 to 33. Older nodes send
-//! only the bits, and older clients ignore the list.
+//! The bits stand for INTERRUPT, the copying of files, and the requests 20 to 33. Clients of
+//! version 0.4.0 read both the bits and the list.
 //!
 //! The flags of an OPEN and the id of a CLIENT, which upstream servers ignore, have the same mark.
 

@@ -6,8 +6,7 @@
 //! [`SIZED_TEXT_CLIENT`](crate::SIZED_TEXT_CLIENT) gets the bytes, because other clients may
 //! require 0.
 //!
-//! Nodes before version 0.4.0 report only the status, and only in a FAILURE. A client asks other
-//! servers with [`PROBE`].
+//! A client asks upstream servers with [`PROBE`].
 
 use crate::encoding::WORD;
 use crate::framing::Header;

@@ -19,8 +19,8 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Why a server without WAIT has no positions.
-pub const NO_POSITIONS: &str = "the server reports no positions, because it is an upstream server \
-    or an older node; read at level `leader` instead";
+pub const NO_POSITIONS: &str = "the server reports no positions, because it is an upstream \
+    server; read at level `leader` instead";
 /// Why a transaction cannot wait.
 pub const IN_TRANSACTION: &str = "a transaction is open, which sees no newer commit; end it first";
 

@@ -192,7 +192,7 @@ requests! {
         /// If the first request has `replace = 2`, the client saves the former content. After the
         /// last pages, the node then takes the write lock, and replies with `last_insert_id = 1`
         /// and no rows. It repeats that reply for each request with `replace = 2`, and commits the
-        /// pages at one with `replace = 1`. An earlier node takes 2 for 0.
+        /// pages at one with `replace = 1`. Version 0.4.0 takes 2 for 0.
         27 RESTORE Restore -> RESULT, Setting {
             /// Name of the database.
             name: &'a str,

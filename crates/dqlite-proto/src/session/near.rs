@@ -180,7 +180,7 @@ impl Session {
     pub fn begin_move(&mut self) -> Option<Arc<NearTransaction>> {
         let transaction = self.near_transaction()?;
 
-        // An older node gives no evidence, and neither does a lost session.
+        // A lost session gives no evidence.
         if transaction.needs_evidence()
             && self.check(&AnyRequest::Evidence).is_ok()
             && let Ok(ticket) = self.enqueue(&AnyRequest::Evidence, 0, Purpose::Unwanted)

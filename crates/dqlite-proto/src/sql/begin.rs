@@ -2,7 +2,7 @@
 
 use super::{Token, TokenKind, Tokens};
 
-/// What our clients send. SQLite ignores the name of a transaction, so upstream and older nodes
+/// What our clients send. SQLite ignores the name of a transaction, so upstream nodes
 /// begin an immediate transaction.
 pub const BEGIN_CONCURRENT: &str = "BEGIN IMMEDIATE TRANSACTION dqlite_concurrent";
 

@@ -1,7 +1,7 @@
 //! Keeps entries with differences away from members that cannot apply them: rules 26 and 27.
 //!
 //! Each answer of a follower says what it does with such entries. That counts only as long as the
-//! follower's stream, because an older version may listen at the address afterwards.
+//! follower's stream, because an upstream node may listen at the address afterwards.
 //!
 //! | the member refuses an entry that is | and gets |
 //! |---|---|
@@ -127,7 +127,7 @@ impl Driver {
             }
             Err(reason) => {
                 tracing::error!(
-                    "make entries with whole pages for an older member: {reason}; if that lasts, \
+                    "make entries with whole pages for a member: {reason}; if that lasts, \
                      start the other members, or run that member with this version and without \
                      `whole_pages`"
                 );

@@ -302,7 +302,7 @@ impl Driver {
         })
     }
 
-    /// Until when this voter inherits the grants if it is elected. `None` for an earlier version.
+    /// Until when this voter inherits the grants if it is elected. `None` for an upstream node.
     fn inherits_until(&self, voter: Option<&Follower>) -> Option<Duration> {
         let Some((voter, knows_permits)) = voter.and_then(|it| Some((it, it.knows_permits()?)))
         else {

@@ -16,8 +16,8 @@
 //! A holder of a permit asks, too, if it must wait for an entry in doubt. On a quick network with
 //! slow disks, the answer comes long before the commit of that entry.
 //!
-//! A leader says in its lease requests that it answers questions. The readers of an older leader's
-//! followers are refused at once. [`crate::read_index`] has the messages.
+//! A leader says in its lease requests that it answers questions. The readers of an upstream
+//! leader's followers are refused at once. [`crate::read_index`] has the messages.
 
 use std::cell::{Cell, RefCell};
 use std::sync::atomic::Ordering;

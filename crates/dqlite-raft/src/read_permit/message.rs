@@ -28,8 +28,8 @@ const NO_GRANTS: u64 = 6;
 /// | `last_index` | the index, if the message has one |
 /// | `features` | four bits for the kind, 28 for the number of a request, and 32 for the tenure |
 ///
-/// An earlier version takes that for a [`LeaseRequest`](crate::stamp::LeaseRequest) without a stamp
-/// and a length, which can only lengthen its promise.
+/// Read as a [`LeaseRequest`](crate::stamp::LeaseRequest), it has neither a stamp nor a length, and
+/// so can only lengthen a promise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PermitMessage {
     /// A follower asks for a permit. The request is also a report.

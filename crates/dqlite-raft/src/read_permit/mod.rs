@@ -37,7 +37,7 @@
 //!
 //! * The members change only while no grant is in force. Otherwise the leader could remove a holder
 //!   that is cut off, and its successor would not wait for that node.
-//! * An earlier version inherits nothing. So the leader grants nothing while such a node votes. A
+//! * An upstream node inherits nothing. So the leader grants nothing while such a node votes. A
 //!   silent voter may return with any version, so the leader's lease must then outlast the grant.
 //!
 //! [`holder`] is the follower's side, and [`grantor`] the leader's. [`conduct`] keeps a slow member

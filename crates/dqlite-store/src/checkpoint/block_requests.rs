@@ -10,7 +10,7 @@ use crate::page::pool::{PAGE_BYTES, Page, new_page};
 /// The most blocks in one request.
 pub const MAX_REQUESTED_BLOCKS: usize = 256;
 
-/// Takes the place of a lost block in an answer. Earlier versions find a wrong checksum.
+/// Takes the place of a lost block in an answer. It has a wrong checksum.
 pub(crate) const LOST_MARK: [u8; PAGE_BYTES] = [0xf1; PAGE_BYTES];
 
 /// Some blocks of one level of a database's tree. Level 0 has the pages, from index 0.

@@ -173,7 +173,7 @@ impl Snapshot {
         names
     }
 
-    /// The databases whose trees have indirect links. Version 0.1.0 would free the pages behind.
+    /// The databases whose trees have indirect links.
     pub fn with_indirect_links(&self) -> Vec<&[u8]> {
         let has_them = |state: &State| {
             state

@@ -27,8 +27,7 @@
 //!                 8 bytes of the anchor's hash, u8 its level, 7 bytes of a mark
 //! ```
 //!
-//! A link without slots stands for a block that this node has never had. Earlier versions find a
-//! wrong checksum behind both kinds of link, and so take them for damage.
+//! A link without slots stands for a block that this node has never had.
 
 use std::fmt;
 

@@ -178,7 +178,7 @@ pub fn receipts_of(entry: &[u8]) -> Option<Vec<Receipt>> {
     trailer::decode(rest)
 }
 
-/// The size of the pages of an entry with differences, which no earlier version knows. Returns
+/// The size of the pages of an entry with differences, which upstream does not know. Returns
 /// `None` for any other entry.
 pub fn expanded_bytes(entry: &[u8]) -> Option<u64> {
     let first_word = entry.first_chunk()?;
@@ -186,7 +186,7 @@ pub fn expanded_bytes(entry: &[u8]) -> Option<u64> {
     has_differences.then(|| u64::from(differences::page_count(*first_word)) * PAGE_BYTES as u64)
 }
 
-/// Returns false for a reference, which upstream and earlier nodes cannot apply in any form.
+/// Returns false for a reference, which upstream nodes cannot apply in any form.
 pub fn is_portable(entry: &[u8]) -> bool {
     !entry.starts_with(&[FORMAT, TYPE_REFERENCE])
 }

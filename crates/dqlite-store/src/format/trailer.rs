@@ -7,7 +7,7 @@
 //!     the reply, and zeros up to a whole word
 //! ```
 //!
-//! Upstream and earlier nodes ignore the bytes after an entry, so a trailer needs no new format. A
+//! Upstream nodes ignore the bytes after an entry, so a trailer needs no new format. A
 //! reader finds the trailer from the front, because the last bytes of a page belong to the user.
 
 use super::WORD_BYTES;

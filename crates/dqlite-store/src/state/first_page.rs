@@ -12,7 +12,7 @@
 //! whole database. And it has no checksum, so a member that catches up would give up its own copy.
 //!
 //! To end that wait, the leader commits the new page right after each reference. That entry is
-//! missing only if the leader has failed in between, or has an earlier version.
+//! missing only if the leader has failed in between, or in a stored log without that entry.
 
 use std::io::{self, ErrorKind};
 use std::sync::{Arc, OnceLock};

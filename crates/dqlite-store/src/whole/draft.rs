@@ -43,7 +43,7 @@ impl Draft {
     /// Takes the first hidden database that nobody uses. Its former draft may not be deleted yet,
     /// so wait for [`Self::last_commit`] first.
     ///
-    /// Most drafts get [`FIRST_DRAFT`], which is the only name that earlier versions hide.
+    /// Most drafts get [`FIRST_DRAFT`], whose pages a reference takes away.
     pub(crate) fn lock(store: &Arc<Shared>, interrupt: &dyn Interrupt) -> Result<Self, Error> {
         let mut name = FIRST_DRAFT.to_owned();
         let mut number = 1;

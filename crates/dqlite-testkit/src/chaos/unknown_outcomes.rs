@@ -46,7 +46,7 @@ pub struct UnknownWrite {
 #[derive(Debug, Default)]
 pub struct AnswerLog {
     by_process: BTreeMap<(usize, Option<u32>), Answers>,
-    /// True if a node has not told its counters. It may be slow, or of an older version.
+    /// True if a node has not told its counters. It may be slow, or an upstream node.
     is_incomplete: bool,
 }
 

@@ -29,7 +29,7 @@ pub(super) fn list(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
     schema::list(shell, &names)
 }
 
-/// Returns true if the leader is too old, or the client lacks administration rights.
+/// Returns true if the leader is an upstream node, or the client lacks administration rights.
 fn is_declined(error: &Failure) -> bool {
     let code = error.client_error.as_ref().and_then(Error::code);
     matches!(code, Some(Code::NOTFOUND | Code::AUTH))

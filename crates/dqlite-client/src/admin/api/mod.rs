@@ -123,7 +123,7 @@ impl Admin {
         }
 
         /// The status document of a node as JSON, whether or not it has a cluster; `None` if it is
-        /// an upstream node or too old to send one.
+        /// an upstream node.
         pub async fn status(&self, address: &str) -> Result<Option<String>> {
             let (mut node, deadline) = self.connect(address).await?;
             node.ask_status(&self.io, Duration::ZERO, deadline).await
@@ -255,7 +255,7 @@ impl Admin {
         /// but not its integrity. The configured `timeout` limits each wait.
         ///
         /// `file` is read on the calling thread, at most 4 MiB at a time. [`Code::NOTFOUND`] means
-        /// that the leader or another member is too old for this.
+        /// that the leader or another member is an upstream node.
         pub async fn restore_database(
             &mut self,
             name: &str,
@@ -268,8 +268,8 @@ impl Admin {
         }
 
         /// For `dqlite restore --force`. Before it replaces the database, the leader holds the
-        /// write lock until `is_saved` returns true; `None` gives up. A leader that is too old for
-        /// this acts as with [`IfExists::Fail`].
+        /// write lock until `is_saved` returns true; `None` gives up. A leader of version 0.4.0
+        /// acts as with [`IfExists::Fail`].
         #[doc(hidden)]
         pub async fn restore_after_saving(
             &mut self,

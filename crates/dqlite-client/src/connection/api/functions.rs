@@ -14,7 +14,7 @@ impl Connection {
     /// one with the same name and number, and survives [`reconnect`](Self::reconnect). Nothing is
     /// sent until the next statement. For a pool, define functions in its hook for new connections.
     ///
-    /// The call fails on upstream servers and older nodes, which cannot call clients.
+    /// The call fails on upstream servers, which cannot call clients.
     pub fn create_function<T: ToParam>(
         &mut self,
         name: &str,

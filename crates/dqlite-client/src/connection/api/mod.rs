@@ -160,7 +160,7 @@ impl Connection {
 
         /// Begins a transaction that writes without the write lock. The node runs its statements
         /// again at the commit, which fails with `BUSY_SNAPSHOT` if a result has changed. On
-        /// upstream and older nodes, the transaction holds the lock from the start.
+        /// upstream nodes, the transaction holds the lock from the start.
         pub async fn concurrent_transaction(&mut self) -> Result<Transaction<'_>> {
             Transaction::begin(self.handle(), dqlite_proto::sql::BEGIN_CONCURRENT).await
         }

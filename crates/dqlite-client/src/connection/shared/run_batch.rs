@@ -48,7 +48,7 @@ impl<D: Driver> ConnectionCore<D> {
         let last_row_id = self.last_row_id;
         self.limit_next_call(deadline);
         let reply = match self.run(plan).await {
-            // After a failover, the leader may be of an older version.
+            // After a failover, the leader may be an upstream node.
             Err(error)
                 if error.kind() == ErrorKind::Usage
                     && !self.driver.session().capabilities().runs_batches() =>

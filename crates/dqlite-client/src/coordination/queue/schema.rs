@@ -1,7 +1,7 @@
 //! PURE: the tables, indexes and triggers of job queues.
 //!
-//! Workers of older versions use the same `_dqlite_jobs`. So its first columns and its indexes
-//! stay, and triggers keep the other tables in step with any writer.
+//! During a rolling upgrade, workers of version 0.4.0 use the same `_dqlite_jobs`. So its first
+//! columns and its indexes stay, and triggers keep the other tables in step with any writer.
 
 /// Changes the signal of the queue of the row `new`.
 macro_rules! signal {
@@ -111,7 +111,7 @@ pub const SCHEMA: &[&str] = &[
     // Older tables do not tell when a pause has begun. The start of the attempt is near enough.
     "UPDATE _dqlite_jobs SET returned_at = started_at \
      WHERE state = 'waiting' AND started_at IS NOT NULL AND returned_at IS NULL",
-    // Only older workers use this index.
+    // The statistics use this index.
     "CREATE INDEX IF NOT EXISTS _dqlite_jobs_due ON _dqlite_jobs (queue, priority, due_at) \
      WHERE ended_at IS NULL",
     concat!(
@@ -207,7 +207,7 @@ pub const SCHEMA: &[&str] = &[
      BEGIN UPDATE _dqlite_schedules SET postponed_from = NULL WHERE id = new.id; END",
     "CREATE TRIGGER IF NOT EXISTS _dqlite_schedules_delete AFTER DELETE ON _dqlite_schedules \
      BEGIN DELETE FROM _dqlite_jobs WHERE queue = old.queue AND schedule = old.name; END",
-    // The claim of a job with a period puts the next job, so older workers continue its schedule.
+    // The claim of a job with a period puts the next job, so a stored schedule goes on.
     "DROP TRIGGER IF EXISTS _dqlite_jobs_fire",
     concat!(
         "CREATE TRIGGER _dqlite_jobs_fire AFTER UPDATE OF schedule ON _dqlite_jobs \
@@ -223,7 +223,7 @@ pub const SCHEMA: &[&str] = &[
          WHEN old.ended_at IS NULL BEGIN ", pass_key!(), " ", request_plan!(), "; END"
     ),
 
-    // The migration of an older version replaces `_dqlite_jobs_fire`, so these are separate.
+    // Stored schemas have these triggers apart from `_dqlite_jobs_fire`.
     concat!(
         "CREATE TRIGGER IF NOT EXISTS _dqlite_jobs_run AFTER UPDATE OF schedule ON _dqlite_jobs \
          WHEN old.schedule IS NOT NULL AND new.schedule IS NULL AND new.state = 'running' \

@@ -10,7 +10,7 @@ macro_rules! records {
     };
 }
 
-/// Older versions store a schedule only as its next job. This gives the schedule of the job with
+/// Stored tables may have a schedule only as its next job. This gives the schedule of the job with
 /// a value in this column a row of its own.
 macro_rules! adopt_schedule {
     ($column:literal) => {
@@ -63,7 +63,7 @@ pub const DELETE: &[&str] = &[
 ];
 /// Makes the job with an id a dead letter, unless it has ended. The caller may not know the
 /// workers' `max_dead`, so the statement takes that of the last dead letter, or else keeps all.
-/// Older versions have stored 10,000 there, although no program has asked for it.
+/// Version 0.4.0 has stored 10,000 there, although no program has asked for it.
 pub const CANCEL: &[&str] = &[
     adopt_schedule!("id"),
     concat!(

@@ -1,4 +1,4 @@
-//! PURE: the statistics of job queues. The queries also read tables of older versions.
+//! PURE: the statistics of job queues. The queries also read stored tables before their migration.
 //!
 //! A queue without a worker may have no waiting job. Its last job is still `running`, and only a
 //! worker puts the next job of a cron expression. So expired claims and overdue schedules count as

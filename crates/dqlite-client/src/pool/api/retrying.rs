@@ -12,8 +12,8 @@ use crate::transaction::retry_policy::{AttemptError, Policy, RetryState};
 
 /// Runs single statements of a [`Pool`] with retries. Created by [`Pool::retrying`].
 ///
-/// A connection follows a failover by itself. This also covers a locked database, an older leader,
-/// and a connection that breaks while its leader stays.
+/// A connection follows a failover by itself. This also covers a locked database, an upstream
+/// leader, and a connection that breaks while its leader stays.
 ///
 /// Reads are repeated after a lost connection, a leader change or a locked database. Writes, also
 /// those with `RETURNING`, run in a transaction with a random [`Token`](crate::Token), which makes

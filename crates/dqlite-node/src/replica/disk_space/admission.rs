@@ -7,7 +7,7 @@
 //! | a draft | all its pages, before its first entry | each page is in a piece |
 //! | a piece | its pages | its entry is applied |
 //!
-//! Upstream nodes and earlier versions do not report their space.
+//! Upstream nodes do not report their space.
 
 use std::thread;
 use std::time::Instant;

@@ -20,7 +20,7 @@ const ID_DIGITS: usize = 16;
 /// The name of an archive.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ArchiveName {
-    /// The folder or the URL. It is empty for an archiver of an earlier release.
+    /// The folder or the URL. It is empty if the archiver has named none.
     place: String,
     /// Distinguishes folders that have the same path on different machines.
     id: Option<u64>,

@@ -123,7 +123,7 @@ impl KnownMembers {
             Ok(false) => {
                 self.note_answer(*id, false);
                 return Err(format!(
-                    "{address} is an upstream or earlier node; upgrade it"
+                    "{address} is an upstream node; upgrade it"
                 ));
             }
             Err(_) if is_known => drop(self.knowledge.lock().silent.insert(*id, Instant::now())),

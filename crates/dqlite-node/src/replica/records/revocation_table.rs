@@ -1,6 +1,6 @@
 //! Keeps the [`RevocationList`] in the internal database, so that raft replicates it.
 //!
-//! Nodes of earlier versions replicate the table like any data, and enforce it after their upgrade.
+//! Upstream nodes replicate the table like any data, and enforce it after their upgrade.
 
 use dqlite_store::{Error, Store};
 

@@ -17,8 +17,6 @@
 //! | [`ANY_STATE`] | pages of its committed state |
 //! | [`STATE_AT_POSITION`] | the same, once it has applied the position in place of the size |
 //! | [`REWRITE`] | u64 position of the entry in which it has rewritten the pages as leader, or 0 |
-//!
-//! Earlier versions know only the first, and refuse the others as unknown tickets.
 
 use std::collections::VecDeque;
 use std::io;

@@ -37,7 +37,7 @@ pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// A member gives up after this time without a new piece.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// Takes the place of the length of a piece. Earlier versions refuse it as too long.
+/// Takes the place of the length of a piece. No piece is that long.
 const DAMAGE_MARK: u32 = u32::MAX;
 
 /// How a transfer has ended, unless it is worth repeating.

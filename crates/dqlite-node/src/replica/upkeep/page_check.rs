@@ -24,7 +24,7 @@ const PAUSE_AFTER_DAMAGE: Duration = Duration::from_mins(10);
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The number of steps of a check that a transfer has requested. They read the 128 MiB after the
-/// unreadable page. A transfer to an upstream or older node requests none.
+/// unreadable page. A transfer to an upstream node requests none.
 const REQUESTED_STEPS: u32 = 128;
 /// A step waits about a minute for the page file. The error may never pass.
 const MAX_REPEATS: u32 = 300;

@@ -15,7 +15,7 @@ pub(crate) const MAX_TEST_TIME: Duration = Duration::from_millis(250);
 pub(crate) enum Report {
     /// The voter's disk has no problem, has just passed a test, and has the log up to this entry.
     Sound(u64),
-    /// The voter is upstream or of an earlier version, and cannot tell.
+    /// The voter is an upstream node, and cannot tell.
     Unknown,
     /// The voter's disk is full or no better than the leader's, but the voter may still vote.
     Full,

@@ -285,7 +285,7 @@
 //!
 //! ## 26. Differences are written only while each member answers that it wants them
 //!
-//! 1. A leads. C stops, and its machine gets an older version.
+//! 1. A leads. C stops, and its machine gets an upstream node.
 //! 2. A and B commit a million entries with differences, because C has known them. Then B dies, and
 //!    A restarts, so that A no longer knows which entries are committed.
 //! 3. C returns, and A needs it for a majority. No snapshot has an uncommitted entry, so C needs
@@ -300,7 +300,7 @@
 //! ## 27. A member that refuses differences gets a snapshot, or the same entry with whole pages
 //!
 //! 1. A leads, and proposes an entry with differences. B dies and C stops before they store it.
-//! 2. C returns with an older version. If it gets the entry, it refuses the message or stops.
+//! 2. C returns as an upstream node. If it gets the entry, it refuses the message or stops.
 //! 3. If it gets nothing, the entry never commits, although A and C are a majority.
 //!
 //! - Code: `plan_delivery` in `differences.rs`
@@ -408,12 +408,12 @@
 //!
 //! ## 37. No grant outlasts the lease if a successor might not inherit it
 //!
-//! 1. B stops, and returns with an earlier version. A has not heard of that yet.
+//! 1. B stops, and returns as an upstream node. A has not heard of that yet.
 //! 2. A dies. Its lease has 40 ms left, and its grant 110 ms.
 //! 3. Among five voters, B wins without C, and commits at once.
 //!
-//! So A asks for longer promises while a voter is silent. It grants nothing while a voter has an
-//! earlier version, and a transfer to such a voter fails while a grant is in force.
+//! So A asks for longer promises while a voter is silent. It grants nothing while a voter is an
+//! upstream node, and a transfer to such a voter fails while a grant is in force.
 //!
 //! - Code: `inherits_until` and `prepare_successor` in `grants.rs`
 //! - Tests: `silent_voter_lengthens_the_lease_and_an_earlier_version_ends_the_grants`

@@ -253,7 +253,7 @@ fn silent_voter_lengthens_the_lease_and_an_earlier_version_ends_the_grants() {
     assert_eq!(request.promise, Some(TIMEOUT));
     assert!(grants(&mut a, B));
 
-    // C returns as an earlier version, and must not take over while the grant is in force.
+    // C returns as an upstream node, and must not take over while the grant is in force.
     a.receive_answer(C, 0, 2, STAMPS);
     assert!(!grants(&mut a, B));
     a.change(Change::Transfer(C));

@@ -453,7 +453,7 @@ fn differences_are_written_only_while_each_member_wants_them() {
     assert_eq!(propose_after(&stop), Differences::Refused);
 }
 
-/// A leader whose entry 3 has differences. Nobody has stored it, and C is an older version now.
+/// A leader whose entry 3 has differences. Nobody has stored it, and C is an upstream node now.
 fn leader_after_a_downgrade() -> ScriptedNode {
     let mut a = ScriptedNode::leader(&VOTERS);
     a.receive_answer(B, 0, 2, WANTS);
@@ -461,7 +461,7 @@ fn leader_after_a_downgrade() -> ScriptedNode {
     assert_eq!(a.propose(), Differences::Wanted);
     assert_eq!(a.last_entries(C), Some((2, 1)));
 
-    // The message is lost, and an older version answers the next heartbeat.
+    // The message is lost, and an upstream node answers the next heartbeat.
     a.driver.stream_ended(C);
     a.receive_answer(C, 3, 2, CURRENT);
     assert_eq!(a.last_data(C), None);

@@ -3,7 +3,7 @@
 //! The outcome of a write may stay unknown only for these reasons:
 //!
 //! - The call has used up its time, or its sessions.
-//! - The lost leader, or the one that is asked, has an older version.
+//! - The lost leader, or the one that is asked, is an upstream node.
 //! - The leader that is asked is not a later one, or belongs to another cluster.
 //! - That leader may lack the receipts of an entry after the client's position.
 
