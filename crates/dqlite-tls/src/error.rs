@@ -104,9 +104,7 @@ fn by_peer(alert: AlertDescription) -> String {
         AlertDescription::BadCertificate
         | AlertDescription::CertificateUnknown
         | AlertDescription::AccessDenied => "peer refuses our certificate",
-        AlertDescription::UnsupportedCertificate => {
-            "peer refuses our certificate for this purpose"
-        }
+        AlertDescription::UnsupportedCertificate => "peer refuses our certificate for this purpose",
         AlertDescription::NoApplicationProtocol => {
             "peer has no secret and no certificate: it speaks no TLS here; give it the cluster's \
              secret, or use dqlite:// without one"

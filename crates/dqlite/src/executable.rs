@@ -60,7 +60,7 @@ pub(crate) fn find(explicit: Option<&Path>) -> Result<PathBuf, Vec<Tried>> {
 #[cfg(all(feature = "embedded", target_os = "linux"))]
 #[expect(clippy::unnecessary_wraps, reason = "other builds have none")]
 fn embedded() -> Option<io::Result<PathBuf>> {
-    Some(crate::embedded::embedded_executable())
+    Some(crate::bundled_executable::embedded_executable())
 }
 
 #[cfg(not(all(feature = "embedded", target_os = "linux")))]

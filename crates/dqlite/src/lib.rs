@@ -114,10 +114,10 @@
     expect(dead_code, reason = "only the supervisor changes the state of a node")
 )]
 
+#[cfg(all(feature = "embedded", target_os = "linux"))]
+mod bundled_executable;
 mod checked_options;
 mod crash_report;
-#[cfg(all(feature = "embedded", target_os = "linux"))]
-mod embedded;
 mod embedding;
 mod executable;
 mod log_line;
@@ -125,9 +125,9 @@ mod log_line;
 mod manual;
 mod node;
 mod node_error;
+mod node_state;
 #[cfg_attr(not(target_os = "linux"), path = "no_ownership.rs")]
 mod ownership;
-mod shared_state;
 #[cfg(target_os = "linux")]
 mod shared_supervisor;
 #[cfg_attr(not(target_os = "linux"), path = "no_supervisor.rs")]
@@ -139,6 +139,8 @@ mod wait;
 
 pub use dqlite_client::*;
 
+#[cfg(all(feature = "embedded", target_os = "linux"))]
+pub use bundled_executable::embedded_executable;
 pub use crash_report::CrashReport;
 #[doc(hidden)]
 pub use dqlite_control::address::of_single_node as single_address;
@@ -146,8 +148,6 @@ pub use dqlite_control::options::{
     Complaint, InitialState, LogLevel, OnDamage, TlsVersion, TrailingStrategy, TwoNode,
 };
 pub use dqlite_control::{FromNode, HandedOver, Options, Stage, State, Tried};
-#[cfg(all(feature = "embedded", target_os = "linux"))]
-pub use embedded::embedded_executable;
 #[doc(hidden)]
 pub use embedding::place::{Place, stored_address};
 pub use embedding::{Embedded, Embedding};
@@ -156,10 +156,10 @@ pub use node::Node;
 pub use node::builder::NodeBuilder;
 pub use node::commands::Changes;
 pub use node_error::NodeError;
+pub use node_state::{EngineInfo, Event, Leader, Stopped};
 #[cfg(target_os = "linux")]
 #[doc(hidden)]
 pub use ownership::BorrowedDirectory;
-pub use shared_state::{EngineInfo, Event, Leader, Stopped};
 #[cfg(target_os = "linux")]
 #[doc(hidden)]
 pub use shared_supervisor::supervise_shared;

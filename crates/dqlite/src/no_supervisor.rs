@@ -8,7 +8,7 @@ use dqlite_control::NODES_NEED_LINUX;
 
 use crate::checked_options::CheckedOptions;
 use crate::node_error::NodeError;
-use crate::shared_state::SharedState;
+use crate::node_state::SharedState;
 
 /// Says what to use instead.
 pub(crate) fn start(

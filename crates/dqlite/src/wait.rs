@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use dqlite_client::{Address, Config, blocking};
 
-use crate::shared_state::{NodeSnapshot, SharedState, WaitResult};
+use crate::node_state::{NodeSnapshot, SharedState, WaitResult};
 
 /// A way to wait.
 pub(crate) trait Waiter {

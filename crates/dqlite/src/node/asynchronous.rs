@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::node::Node;
 use crate::node::commands::Changes;
 use crate::node_error::NodeError;
-use crate::shared_state::Stopped;
+use crate::node_state::Stopped;
 use crate::wait::AsyncWaiter;
 
 /// Asynchronous forms of the methods that wait. They need a tokio runtime.

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::node::Node;
 use crate::node_error::NodeError;
-use crate::shared_state::{NodeSnapshot, REVOKED_OPTION, StartProgress, WaitResult};
+use crate::node_state::{NodeSnapshot, REVOKED_OPTION, StartProgress, WaitResult};
 use crate::wait::{BlockingWaiter, Waiter, block_on};
 
 /// The time for the reply after the timeout of a request: the node itself reports the timeout.

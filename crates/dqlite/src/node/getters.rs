@@ -12,7 +12,7 @@ use dqlite_control::State;
 
 use crate::crash_report::CrashReport;
 use crate::node::Node;
-use crate::shared_state::{EngineInfo, Event, Leader, NodeSnapshot};
+use crate::node_state::{EngineInfo, Event, Leader, NodeSnapshot};
 
 /// The last known state.
 impl Node {

@@ -18,7 +18,7 @@ use std::thread::JoinHandle;
 use crate::checked_options::CheckedOptions;
 use crate::node::builder::NodeBuilder;
 use crate::node_error::NodeError;
-use crate::shared_state::{NodeSnapshot, SharedState};
+use crate::node_state::{NodeSnapshot, SharedState};
 
 /// A node of the cluster. It runs in a process of its own, which this application supervises.
 ///

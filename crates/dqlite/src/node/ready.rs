@@ -7,7 +7,7 @@ use dqlite_control::{State, Tried};
 
 use crate::node::Node;
 use crate::node_error::NodeError;
-use crate::shared_state::{NodeSnapshot, WaitResult};
+use crate::node_state::{NodeSnapshot, WaitResult};
 use crate::wait::{BlockingWaiter, Waiter, block_on};
 
 /// The time in which a voter must respond.

@@ -8,7 +8,7 @@ use dqlite_control::Stage;
 
 use crate::node::Node;
 use crate::node_error::NodeError;
-use crate::shared_state::{
+use crate::node_state::{
     NodeFailure, NodeSnapshot, RunResult, StartProgress, StopRequest, Stopped, WaitResult,
 };
 use crate::supervisor;

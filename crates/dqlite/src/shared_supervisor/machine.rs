@@ -20,7 +20,7 @@ use dqlite_control::{FromNode, Stage, State, TERMINATED, ToNode};
 use super::node_run::{NodeRun, Startable, Starter, with_own_executable};
 use super::workers::{self, Workers};
 use super::{Input, refuse};
-use crate::shared_state::{Event, NodeFailure, RunResult};
+use crate::node_state::{Event, NodeFailure, RunResult};
 use crate::supervisor::open_executable::is_descriptor;
 use crate::supervisor::restart_policy::has_left;
 use crate::supervisor::settings::{self, Decision, Settings};

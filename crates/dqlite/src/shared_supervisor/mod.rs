@@ -28,7 +28,7 @@ use nix::sys::socket::{getsockopt, sockopt};
 use nix::unistd::{close, geteuid, setsid};
 
 use self::machine::Machine;
-use crate::shared_state::{Event, NodeFailure, RunResult};
+use crate::node_state::{Event, NodeFailure, RunResult};
 use crate::supervisor::sharing::{Join, ToWorker, WRITE_TIMEOUT, open_directory, socket_path};
 use crate::supervisor::turn::Turn;
 

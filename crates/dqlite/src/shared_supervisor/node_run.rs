@@ -13,7 +13,7 @@ use super::{CHECK_INTERVAL, Input};
 use crate::checked_options::{CheckedOptions, Owner};
 use crate::node::Node;
 use crate::node::builder::path_value;
-use crate::shared_state::{REVOKED_OPTION, RunResult, StartProgress};
+use crate::node_state::{REVOKED_OPTION, RunResult, StartProgress};
 use crate::supervisor::open_executable::OpenExecutable;
 use crate::supervisor::settings::{ARCHIVE_VARIABLES, Settings, Version};
 use crate::supervisor::sharing::archive_variables;

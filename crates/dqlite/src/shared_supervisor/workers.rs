@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use super::node_run::NodeRun;
 use super::refuse;
-use crate::shared_state::{Event, NodeFailure, REVOKED_OPTION, RunResult, StartProgress};
+use crate::node_state::{Event, NodeFailure, REVOKED_OPTION, RunResult, StartProgress};
 use crate::supervisor::process_state::has_ended;
 use crate::supervisor::settings::{self, Programs, Settings};
 use crate::supervisor::sharing::{Join, Termination, ToWorker, this_service};

@@ -39,8 +39,8 @@ use self::worker::Worker;
 use crate::checked_options::{CheckedOptions, Owner, SupervisorPlan};
 use crate::crash_report::{CrashReport, in_flight};
 use crate::node_error::NodeError;
+use crate::node_state::{NodeFailure, RunResult, SharedState, Stopped};
 use crate::ownership::BorrowedDirectory;
-use crate::shared_state::{NodeFailure, RunResult, SharedState, Stopped};
 
 /// The number of log lines in an error message.
 const MAX_QUOTED_LINES: usize = 20;

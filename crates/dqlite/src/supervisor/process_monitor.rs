@@ -15,7 +15,7 @@ use super::process_state::is_paused;
 use super::restart_policy::ProcessExit;
 use super::wake_pipe::drain;
 use crate::checked_options::SupervisorPlan;
-use crate::shared_state::{NodeFailure, SharedState, StopRequest};
+use crate::node_state::{NodeFailure, SharedState, StopRequest};
 
 /// The number of a request whose reply nobody awaits. Other requests are counted from 1.
 const UNAWAITED: u32 = 0;

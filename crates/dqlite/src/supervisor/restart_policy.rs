@@ -13,7 +13,7 @@ use nix::sys::signal::Signal;
 
 use super::sharing::Termination;
 use crate::checked_options::{Owner, RestartRules};
-use crate::shared_state::RunResult;
+use crate::node_state::RunResult;
 
 const MIN_DELAY: Duration = Duration::from_millis(100);
 const MAX_DELAY: Duration = Duration::from_secs(5);
@@ -256,9 +256,9 @@ mod tests {
         };
         let failed = |stage| RunResult::failed(stage, String::new());
 
-        let only_copy_is_damaged = crate::shared_state::NodeFailure {
+        let only_copy_is_damaged = crate::node_state::NodeFailure {
             needs_recovery: true,
-            ..crate::shared_state::NodeFailure::new(Stage::DataDir, String::new())
+            ..crate::node_state::NodeFailure::new(Stage::DataDir, String::new())
         };
         for (end, has_served, revives) in [
             (stopped(exit::CLEAN), true, true),

@@ -18,7 +18,7 @@ use serde_json::Value;
 
 use super::settings::{ARCHIVE_VARIABLES, Settings, Version};
 use crate::crash_report::CrashReport;
-use crate::shared_state::{REVOKED_OPTION, RunResult};
+use crate::node_state::{REVOKED_OPTION, RunResult};
 
 /// A peer that reads nothing for this long, while its buffer is full, is disconnected.
 pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -32,7 +32,7 @@ use super::sharing::{
 };
 use super::{Supervisor, child_process, final_end, wake_pipe};
 use crate::checked_options::{Owner, Sharing};
-use crate::shared_state::{NodeSnapshot, REVOKED_OPTION, RunResult, StartProgress, Stopped};
+use crate::node_state::{NodeSnapshot, REVOKED_OPTION, RunResult, StartProgress, Stopped};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const VERSION_TIMEOUT: Duration = Duration::from_secs(10);

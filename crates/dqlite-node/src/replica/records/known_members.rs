@@ -122,9 +122,7 @@ impl KnownMembers {
             Ok(true) => self.note_answer(*id, true),
             Ok(false) => {
                 self.note_answer(*id, false);
-                return Err(format!(
-                    "{address} is an upstream node; upgrade it"
-                ));
+                return Err(format!("{address} is an upstream node; upgrade it"));
             }
             Err(_) if is_known => drop(self.knowledge.lock().silent.insert(*id, Instant::now())),
             Err(reason) => {
