@@ -11,12 +11,12 @@ use dqlite_proto::{AnyRequest, Response, ValueRef};
 use crate::caller::{Asked, Call, CallResult, Caller, Stay};
 use crate::control::{Presence, Woken};
 use crate::error::Refusal;
-use crate::gateway::Gateway;
 use crate::host::Leader;
 use crate::limits::MAX_BODY_BYTES;
 use crate::relay::{DROPS_KEEP_ROWS, encode_part, encode_refusal};
 use crate::reply::{Part, Reply};
 use crate::request::{Body, Endpoint};
+use crate::routing::Gateway;
 use crate::tokens::Client;
 
 /// An address with its port is much shorter.

@@ -1,9 +1,9 @@
 //! What the fuzz target `http_body` does with its bytes.
 
 use crate::baton::Baton;
+use crate::body_analysis;
 use crate::request::{Body, Endpoint, Request, Sql, StepOutcome};
 use crate::statement::Statement;
-use crate::summary;
 
 /// Decodes a body as each endpoint does, and prepares its statements. Returns true if it is valid.
 pub fn check_body(bytes: &[u8]) -> bool {
@@ -36,11 +36,11 @@ fn check_decoded(body: &Body) {
             });
         }
     }
-    summary::lone_pragma(body);
-    summary::has_drop_table(body);
+    body_analysis::lone_pragma(body);
+    body_analysis::has_drop_table(body);
 
     // The answer must be JSON whatever the request was.
-    let answer = summary::unknown_outcome(body, "a test");
+    let answer = body_analysis::unknown_outcome(body, "a test");
     for line in answer.split_inclusive(|byte| *byte == b'\n') {
         serde_json::from_slice::<serde_json::Value>(line).expect("a line is JSON");
     }

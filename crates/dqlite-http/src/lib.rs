@@ -4,7 +4,7 @@
 //! change in any version.
 //!
 //! ```text
-//! client ─► `port` ─► `gateway` ─┬─ this node leads ─► `streams` ─► session's thread: `run`
+//! client ─► `port` ─► `routing` ─┬─ this node leads ─► `streams` ─► session's thread: `run`
 //!                                └─ `relay` ─► the leader's `follower` ─► `streams` ─► the same
 //! ```
 //!
@@ -14,7 +14,7 @@
 //!
 //! Clients react to a status other than 200 by forgetting their transaction, and proxies by sending
 //! the request again. So such a status always means that nothing has run, and a lost transaction is
-//! an error inside a 200. `stream` has the rules for transactions, and `summary` those for a
+//! an error inside a 200. `stream` has the rules for transactions, and `body_analysis` those for a
 //! request whose answer is lost.
 //!
 //! # Details for authors of clients
@@ -48,12 +48,12 @@
 #![forbid(unsafe_code)]
 
 mod baton;
+mod body_analysis;
 mod caller;
 mod control;
 mod error;
 mod follower;
 mod fuzzing;
-mod gateway;
 mod host;
 mod json;
 mod limits;
@@ -61,19 +61,19 @@ mod metrics;
 mod outlet;
 mod output;
 mod parked;
-mod places;
 mod pool;
 mod port;
 mod relay;
 mod reply;
 mod request;
+mod request_limits;
+mod routing;
 mod run;
 mod service;
 mod session;
 mod statement;
 mod stream;
 mod streams;
-mod summary;
 mod tokens;
 mod transport;
 

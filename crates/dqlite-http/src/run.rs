@@ -6,13 +6,13 @@ use std::sync::Arc;
 use dqlite_proto::Params;
 
 use crate::baton::Contents;
+use crate::body_analysis::{Reach, Summary};
 use crate::error::Error;
 use crate::json::{self, Counts};
 use crate::output::Wanted;
 use crate::request::{Body, Condition, Request, Sql, Step, StepOutcome, Stmt};
 use crate::statement::Statement;
 use crate::stream::{Begun, Stream, Turn};
-use crate::summary::{Reach, Summary};
 
 const LEFT_OPEN: &str = "the transaction is rolled back, because this request has begun it, and \
                          closes its stream without a COMMIT; add the COMMIT, or use the client's \

@@ -10,7 +10,6 @@ use hyper::{Request, Response};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::follower::{self, Follower};
-use crate::gateway::Gateway;
 use crate::host::Host;
 use crate::metrics::Metrics;
 use crate::port::access::Access;
@@ -20,6 +19,7 @@ use crate::port::response::ReplyBody;
 use crate::port::routes::Routes;
 use crate::port::upload::Budgets;
 use crate::reply::OwnedTask;
+use crate::routing::Gateway;
 
 const MAX_THREADS: usize = 4;
 

@@ -26,7 +26,7 @@ use crate::reply::{Budget, is_short};
 use crate::request::Endpoint;
 use crate::session::Session;
 use crate::stream::{Inbox, Job, Stream, Turn, Worker};
-use crate::{run, summary};
+use crate::{body_analysis, run};
 
 /// How often an idle session looks at the timeouts of the node.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -190,7 +190,7 @@ impl Streams {
         let mut turn = Turn::new(stream, out, session, &self.metrics);
         // A follower's option is not enough here, because the drop may come through another node.
         if !self.drops_keep_rows
-            && let Some(error) = summary::lone_pragma(body)
+            && let Some(error) = body_analysis::lone_pragma(body)
         {
             turn.halt(error);
         }

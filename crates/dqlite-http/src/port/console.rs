@@ -11,9 +11,9 @@ use super::routes::percent_decode;
 use super::upload::{self, Budgets};
 use crate::caller::{Asked, Call, Waiter};
 use crate::error::Refusal;
-use crate::gateway::{self, Gateway};
 use crate::reply::Reply;
 use crate::request::Endpoint;
+use crate::routing::{self, Gateway};
 use crate::tokens::Client;
 
 /// The header with the user's credential. `Authorization` has the token of the admin listener,
@@ -59,7 +59,7 @@ async fn run(
     let bytes = received.map_err(|refused| refused.refusal)?;
     let call = Arc::new(Call {
         client,
-        body: gateway::decode(endpoint, &bytes).await?,
+        body: routing::decode(endpoint, &bytes).await?,
         drops_keep_rows: false,
     });
 

@@ -16,9 +16,9 @@ use super::upload::{self, Budgets, Refused};
 use crate::baton::Baton;
 use crate::caller::Call;
 use crate::error::Refusal;
-use crate::gateway::{self, Gateway, Routed, refuse_body};
 use crate::reply::Reply;
 use crate::request::Endpoint;
+use crate::routing::{self, Gateway, Routed, refuse_body};
 use crate::streams::Streams;
 use crate::tokens::{Client, Verified};
 
@@ -179,7 +179,7 @@ impl Routes {
             Ok(bytes) => bytes,
             Err(Refused { refusal, start }) => return refuse(&start, &refusal),
         };
-        let call = match gateway::decode(endpoint, &bytes).await {
+        let call = match routing::decode(endpoint, &bytes).await {
             Ok(body) => Arc::new(Call {
                 client,
                 body,

@@ -26,6 +26,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::link::Link;
+use crate::body_analysis::{self, Reach, Summary};
 use crate::caller::Call;
 use crate::error::{Error, Refusal};
 use crate::host::{Host, Leader};
@@ -33,7 +34,6 @@ use crate::json;
 use crate::limits::{LEADER_TIMEOUT, MAX_RESPONSE_BYTES, REQUEST_TIMEOUT};
 use crate::metrics::Metrics;
 use crate::reply::{Budget, Part, Parts, Reply};
-use crate::summary::{self, Reach, Summary};
 use crate::transport::Transport;
 
 /// A bit in the endpoint of a PIPELINE: the follower has `http_drops_keep_rows`, so the leader must
@@ -104,7 +104,8 @@ impl Relay {
         call: &Arc<Call>,
         body: &[u8],
     ) -> Result<Reply, Unanswered> {
-        let drops_keep_rows = self.host.drops_keep_rows() && summary::has_drop_table(&call.body);
+        let drops_keep_rows =
+            self.host.drops_keep_rows() && body_analysis::has_drop_table(&call.body);
         let mut exchange = self
             .begin(leader, call, body, drops_keep_rows)
             .await

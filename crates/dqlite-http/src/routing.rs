@@ -9,17 +9,17 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use crate::baton::Baton;
+use crate::body_analysis::{self, Summary};
 use crate::caller::{Call, CallResult};
 use crate::error::Refusal;
 use crate::host::{Host, Leader};
 use crate::limits::{LEADER_TIMEOUT, SMALL_BYTES};
 use crate::metrics::Metrics;
-use crate::places::Places;
 use crate::relay::{Relay, Unanswered};
 use crate::reply::Reply;
 use crate::request::{Body, Endpoint};
+use crate::request_limits::Places;
 use crate::streams::Streams;
-use crate::summary::{self, Summary};
 use crate::tokens::{Tokens, Verified};
 
 const RETRY_DELAY: Duration = Duration::from_millis(25);
@@ -118,7 +118,10 @@ impl Gateway {
                 }
                 Err(Unanswered::Lost(why)) if Summary::of(&call.body).may_commit => {
                     self.metrics.count_unknown_outcome();
-                    break Reply::whole(StatusCode::OK, summary::unknown_outcome(&call.body, &why));
+                    break Reply::whole(
+                        StatusCode::OK,
+                        body_analysis::unknown_outcome(&call.body, &why),
+                    );
                 }
                 // A query runs once more. If it has crashed the leader, it must not crash them all.
                 Err(Unanswered::Lost(_)) if call.body.baton.is_none() && !was_lost => {
@@ -155,7 +158,8 @@ pub(crate) fn refuse_body(
 ) -> Reply {
     match baton {
         Some(baton) if baton.contents().may_have_transaction() => {
-            let body = summary::refused_in_transaction(endpoint, start, baton, &refusal.error);
+            let body =
+                body_analysis::refused_in_transaction(endpoint, start, baton, &refusal.error);
             Reply::whole(StatusCode::OK, body)
         }
         _ => Reply::refused(refusal),

@@ -10,10 +10,10 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
+use crate::body_analysis::{Reach, Summary};
 use crate::caller::Call;
 use crate::error::Refusal;
 use crate::limits::LOCK_TIMEOUT;
-use crate::summary::{Reach, Summary};
 
 const MIN_PLACES: usize = 4;
 
