@@ -568,3 +568,25 @@ impl NodeSnapshot {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    const REJECTION: &str =
+        "the shared node keeps its former settings, because it does not start with the new ones";
+
+    #[test]
+    fn words_mean_a_rejection_only_from_a_supervisor_without_the_field() {
+        let of_version_0_4 = |text| {
+            let sent = json!({"stage": "config", "text": text, "tried": [], "launch": false});
+            NodeFailure::deserialize(sent).unwrap()
+        };
+        assert!(of_version_0_4(REJECTION).is_rejection());
+        assert!(!of_version_0_4("the shared node belongs to user 0").is_rejection());
+
+        assert!(!NodeFailure::new(Stage::Config, REJECTION.to_owned()).is_rejection());
+    }
+}
