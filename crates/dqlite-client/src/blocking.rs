@@ -17,7 +17,7 @@
 
 pub use crate::admin::blocking::{Admin, probe};
 pub use crate::connection::blocking::{
-    ChangeFeed, Connection, GenericClient, ReadScope, Rows, Transaction, Watch,
+    ChangeFeed, Connection, GenericClient, Rows, Transaction, Watch,
 };
 pub use crate::coordination::blocking::{Job, JobTransaction, Lease, Queue};
 pub use crate::local_copy::blocking::LocalCopies;

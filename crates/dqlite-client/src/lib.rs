@@ -100,8 +100,7 @@ pub use compat::*;
 pub use config::Config;
 #[cfg(feature = "tokio")]
 pub use connection::tokio::{
-    ChangeFeed, Connection, GenericClient, ReadScope, Rows, Transaction, Watch, connect,
-    connect_with,
+    ChangeFeed, Connection, GenericClient, Rows, Transaction, Watch, connect, connect_with,
 };
 #[cfg(feature = "stream")]
 pub use connection::tokio::{RowStream, WatchStream};

@@ -1,6 +1,5 @@
 //! A connection, and what it tells its pool.
 
-use std::ops::{Deref, DerefMut};
 use std::time::{Duration, Instant};
 
 use dqlite_client::Lease;
@@ -29,21 +28,7 @@ pub struct DqliteConnection {
     answered: Instant,
 }
 
-/// A connection whose reads share one confirmation; see [`DqliteConnection::read_scope`].
-#[derive(Debug)]
-pub struct DqliteReadScope<'c>(&'c mut DqliteConnection);
-
 impl DqliteConnection {
-    /// Begins a scope, which lasts until the result is dropped.
-    ///
-    /// With `consistency=fresh`, the reads of a scope see every write that was acknowledged before
-    /// this call. They can miss a later write of another process for 100 ms, and only one read
-    /// in that time can wait.
-    pub const fn read_scope(&mut self) -> DqliteReadScope<'_> {
-        self.session.begin_scope();
-        DqliteReadScope(self)
-    }
-
     pub(crate) async fn open(options: &DqliteConnectOptions) -> Result<Self> {
         Ok(Self {
             session: Session::open(&options.config).await.map_err(wrap)?,
@@ -67,26 +52,6 @@ impl DqliteConnection {
 
     pub(crate) fn note_answer(&mut self) {
         self.answered = Instant::now();
-    }
-}
-
-impl Deref for DqliteReadScope<'_> {
-    type Target = DqliteConnection;
-
-    fn deref(&self) -> &DqliteConnection {
-        self.0
-    }
-}
-
-impl DerefMut for DqliteReadScope<'_> {
-    fn deref_mut(&mut self) -> &mut DqliteConnection {
-        self.0
-    }
-}
-
-impl Drop for DqliteReadScope<'_> {
-    fn drop(&mut self) {
-        self.0.session.end_scope();
     }
 }
 

@@ -27,7 +27,7 @@ mod value;
 pub use dqlite_client::{Config, Outcome};
 
 pub use self::arguments::DqliteArguments;
-pub use self::connection::{DqliteConnection, DqliteReadScope};
+pub use self::connection::DqliteConnection;
 pub use self::error::{DqliteError, outcome};
 pub use self::executor::{DqliteQueryResult, DqliteStatement};
 pub use self::options::DqliteConnectOptions;

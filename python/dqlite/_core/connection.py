@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import AbstractContextManager
 from functools import wraps
 from typing import Any, Final, Generic, NoReturn, TypeVar
 
@@ -94,19 +93,6 @@ class SharedConnection(Generic[E]):
     def total_changes(self) -> int:
         """The number of rows that were changed through this object."""
         return self._total_changes
-
-    def read_scope(self) -> AbstractContextManager[None]:
-        """Return a block whose reads share one confirmation, at the level ``fresh``::
-
-            with conn.read_scope():
-                ...
-
-        The reads see every write that was acknowledged before the block began. They can miss a
-        later write of another process for 100 ms, and only one read in that time can wait.
-        The scope applies to all threads and tasks that share this connection. At other levels, the
-        block has no effect.
-        """
-        return self._core.read_scope()
 
     def set_trace_callback(self, callback: Callable[[str], object] | None) -> None:
         """Call `callback` with each statement before it is sent; None turns this off."""

@@ -10,7 +10,6 @@ import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -52,7 +51,7 @@ class Machine:
         return conn
 
     def insert(self):
-        """Write as another process. A commit of a connection here would begin each scope again."""
+        """Write as another process, which shares nothing with the connections of this one."""
         host, _, port = self.writer.address.rpartition(":")
         requests = [
             wire.encode("HANDSHAKE", version=1),
@@ -118,57 +117,27 @@ def reader(machine):
         yield conn
 
 
-def test_read_outside_a_scope_sees_each_write(machine, reader):
+def test_read_sees_each_write(machine, reader):
     for rows in range(1, ROUNDS):
         machine.insert()
         assert reader.fetchval(COUNT) == rows
 
 
-def test_scope_sees_the_writes_before_it(machine, reader):
-    def page():
-        with reader.read_scope():
-            return {reader.fetchval(COUNT) for _ in range(5)}
-
+def test_read_does_not_go_back_behind_a_statement_of_the_leader(machine, reader):
     for rows in range(1, ROUNDS):
+        reader.fetchval(COUNT)
         machine.insert()
-        assert page() == {rows}
-    machine.await_no_question(page)
+        assert reader.fetchrow("select count(*), changes() from t")[0] == rows
+        assert reader.fetchval(COUNT) == rows
 
 
-def test_scope_does_not_go_back_behind_a_statement_of_the_leader(machine, reader):
-    with reader.read_scope():
-        for rows in range(1, ROUNDS):
-            reader.fetchval(COUNT)
-            machine.insert()
-            assert reader.fetchrow("select count(*), changes() from t")[0] == rows
-            assert reader.fetchval(COUNT) == rows
-
-
-def test_loop_in_a_scope_sees_a_later_write(machine, reader, until):
-    with reader.read_scope():
-        assert reader.fetchval(COUNT) == 0
-        machine.insert()
-        until(lambda: reader.fetchval(COUNT) == 1)
-
-
-def test_scope_sees_the_writes_of_its_process(machine, reader):
-    with reader.read_scope():
-        for rows in range(1, ROUNDS):
-            machine.writer.execute(INSERT)
-            assert reader.fetchval(COUNT) == rows
-
-
-def test_loan_sees_each_write_although_the_last_borrower_has_left_a_scope(machine):
+def test_loan_sees_each_write(machine):
     options = {"database": machine.database, "consistency": "fresh", "max_size": 1}
-    with dqlite.ConnectionPool(machine.hosts, **options) as pool, ExitStack() as scopes:
-        with pool.acquire() as conn:
-            machine.await_no_question(lambda: conn.fetchval(COUNT))
-            scopes.enter_context(conn.read_scope())
-
-        with pool.acquire() as conn:
-            for rows in range(1, ROUNDS):
-                machine.insert()
-                assert conn.fetchval(COUNT) == rows
+    with dqlite.ConnectionPool(machine.hosts, **options) as pool, pool.acquire() as conn:
+        machine.await_no_question(lambda: conn.fetchval(COUNT))
+        for rows in range(1, ROUNDS):
+            machine.insert()
+            assert conn.fetchval(COUNT) == rows
 
 
 async def test_tasks_read_near_and_move_their_transactions(machine):
@@ -215,7 +184,7 @@ async def test_transaction_stays_ended_if_its_block_is_cancelled_during_the_move
 
 def test_large_parameter_follows_the_requests_that_are_sent_for_it(reader):
     for _ in range(3):
-        with reader.read_scope(), reader.transaction("deferred"):
+        with reader.transaction("deferred"):
             assert reader.fetchval("select length(?)", bytes(400_000)) == 400_000
             reader.execute("insert into t(a) values (?)", bytes(400_000))
 
@@ -557,7 +526,7 @@ def test_prepare_of_a_virtual_table_takes_no_old_snapshot(machine):
     search = "select count(*) from words where words match 'tea'"
 
     for rows in range(1, 6):
-        with machine.connect() as conn, conn.read_scope():
+        with machine.connect() as conn:
             conn.fetchval(search)
             machine.writer.execute(f"create table changes_schema{rows}(a)")
             conn.fetchval(COUNT)
@@ -665,20 +634,6 @@ def test_session_of_sqlalchemy_reads_near_and_sees_each_write(machine, mode):
             assert session.scalar(sa.text(COUNT)) == rows + 1
             session.execute(sa.text(INSERT))
         assert page() == {rows + 2}
-    engine.dispose()
-
-
-def test_scope_of_a_session_of_sqlalchemy_ends_with_its_loan(machine):
-    engine = sa.create_engine(machine.engine_url("sqlite+dqlite"))
-    with orm.Session(engine) as session:
-        driver = session.connection().connection.driver_connection
-        with driver.read_scope():
-            assert session.scalar(sa.text(COUNT)) == 0
-            session.commit()
-
-            for rows in range(1, ROUNDS):
-                machine.insert()
-                assert session.scalar(sa.text(COUNT)) == rows
     engine.dispose()
 
 

@@ -144,6 +144,5 @@ impl Decider {
     /// Forgets what a pool's last borrower has left.
     pub fn begin_loan(&mut self) {
         self.lost_objects.clear();
-        self.end_scopes();
     }
 }

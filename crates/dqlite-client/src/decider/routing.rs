@@ -33,10 +33,6 @@ pub enum Sessions<'a> {
 pub(super) struct Routing {
     /// True if the leader must run the next statement.
     needs_leader: bool,
-    /// The number of open scopes.
-    scopes: u32,
-    /// Whether the near session is in a scope. `None` if its next read must be confirmed again.
-    told_scope: Option<bool>,
 }
 
 impl<'a> Sessions<'a> {
@@ -85,40 +81,6 @@ impl Decider {
 
     /// Takes note that the parked session has become the current one.
     pub const fn switch_sessions(&mut self) {
-        // The leader may have shown a later state than the scope has confirmed.
-        self.routing.told_scope = None;
         self.lost_transaction = LostTransaction::Unreported;
-    }
-
-    /// Prepares the near session for a statement. Its read shares the confirmation of the open
-    /// scope, unless it `is_strict`.
-    pub fn prepare_near(&mut self, near: &mut Session, is_strict: bool) {
-        let is_in_scope = self.routing.scopes > 0 && !is_strict;
-        if self.routing.told_scope != Some(is_in_scope) {
-            self.routing.told_scope = Some(is_in_scope);
-            near.set_scope(is_in_scope);
-        }
-    }
-
-    /// Lets later reads share one confirmation.
-    pub const fn begin_scope(&mut self) {
-        self.set_scopes(self.routing.scopes.saturating_add(1));
-    }
-
-    /// Ends the innermost scope.
-    pub const fn end_scope(&mut self) {
-        self.set_scopes(self.routing.scopes.saturating_sub(1));
-    }
-
-    /// Ends all scopes.
-    pub const fn end_scopes(&mut self) {
-        if self.routing.scopes > 0 {
-            self.set_scopes(0);
-        }
-    }
-
-    const fn set_scopes(&mut self, scopes: u32) {
-        self.routing.scopes = scopes;
-        self.routing.told_scope = None;
     }
 }

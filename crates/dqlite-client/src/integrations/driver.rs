@@ -75,14 +75,6 @@ impl Session {
         Reading { session, answer }
     }
 
-    pub const fn begin_scope(&mut self) {
-        self.0.core.decider.begin_scope();
-    }
-
-    pub const fn end_scope(&mut self) {
-        self.0.core.decider.end_scope();
-    }
-
     pub async fn begin(&mut self, behavior: Behavior) -> Result<()> {
         self.0.core.begin(behavior).await
     }

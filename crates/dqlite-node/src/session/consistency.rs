@@ -1,6 +1,5 @@
 //! Decides whether this node may answer a statement now, by the consistency level of the session.
 
-use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use dqlite_proto::encoding::Reader;
@@ -12,7 +11,7 @@ use dqlite_store::{Access, Connection, Trial};
 use tokio::runtime::Handle;
 
 use super::failures::{dropped, failure, not_leader, read_only};
-use super::fresh::{self, Scope};
+use super::fresh;
 use super::statements::{first_statement, is_blank};
 use super::verbs::kind;
 use crate::replica::Replica;
@@ -30,7 +29,7 @@ pub(super) enum Consistency {
     /// Any node answers that meets the needs of the client.
     Local(Needs),
     /// Any node answers that can confirm its data.
-    Fresh(Cell<Scope>),
+    Fresh,
 }
 
 /// What a request is about. At the level `fresh`, only data is worth a confirmation.
@@ -57,19 +56,12 @@ impl Consistency {
         match access {
             Access::ReadWrite | Access::LeaderReadOnly => Self::Leader,
             Access::ReadOnly => Self::Local(Needs::default()),
-            Access::Fresh => Self::Fresh(Cell::default()),
+            Access::Fresh => Self::Fresh,
         }
     }
 
     pub(super) const fn is_fresh(&self) -> bool {
-        matches!(self, Self::Fresh(_))
-    }
-
-    /// Takes a SCOPE. It has no meaning at the other levels.
-    pub(super) fn set_scope(&self, is_open: bool) {
-        if let Self::Fresh(scope) = self {
-            scope.set(if is_open { Scope::Open } else { Scope::Closed });
-        }
+        matches!(self, Self::Fresh)
     }
 
     /// Refuses a text without results that this level does not run.
@@ -77,7 +69,7 @@ impl Consistency {
         match self {
             Self::Leader => Ok(Subject::Data),
             Self::Local(_) => Err(read_only()),
-            Self::Fresh(_) => match kind(sql) {
+            Self::Fresh => match kind(sql) {
                 _ if !is_blank(first_statement(sql).1) => Err(read_only()),
                 StatementKind::Begin => Ok(Subject::Begin),
                 kind if kind.controls_transaction() => Ok(Subject::OpenTransaction),
@@ -99,12 +91,12 @@ impl Consistency {
         match self {
             Self::Leader => confirm_leader(replica, connection),
             Self::Local(needs) => needs.meet(replica, runtime),
-            Self::Fresh(scope) => match subject {
-                Subject::Data => fresh::confirm_read(scope, replica, connection),
+            Self::Fresh => match subject {
+                Subject::Data => fresh::confirm_read(replica, connection),
                 Subject::Begin => fresh::check_available(replica),
                 // A virtual table reads while it is connected, and a transaction keeps that state.
                 Subject::Preparation if !connection.sqlite().is_autocommit() => {
-                    fresh::confirm_read(scope, replica, connection)
+                    fresh::confirm_read(replica, connection)
                 }
                 Subject::Preparation | Subject::OpenTransaction => Ok(()),
             },
@@ -118,7 +110,7 @@ impl Consistency {
         connection: &Connection,
         runtime: &Handle,
     ) -> Result<Option<Trial>, Failure> {
-        if !matches!(self, Self::Fresh(scope) if scope.get() == Scope::Closed) {
+        if !self.is_fresh() {
             self.confirm(Subject::Data, replica, connection, runtime)?;
             return Ok(None);
         }
@@ -163,7 +155,7 @@ impl Consistency {
         {
             return Err(match self {
                 Self::Leader => failure(Code::NOT_LEADER, format!("not leader: {why}")),
-                Self::Local(_) | Self::Fresh(_) => failure(Code::BUSY_STALE, why),
+                Self::Local(_) | Self::Fresh => failure(Code::BUSY_STALE, why),
             });
         }
         if connection.is_dropped() {

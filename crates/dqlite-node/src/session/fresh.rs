@@ -6,11 +6,9 @@
 //! | has a read permit | by itself, unless it must wait for an entry in doubt |
 //! | has none | by a question to the leader |
 
-use std::cell::Cell;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use dqlite_proto::fresh::MAX_ANSWER_AGE;
 use dqlite_proto::{Code, Failure};
 use dqlite_raft::{Confirmation, boot_time};
 use dqlite_store::{Connection, Doubts, Trial};
@@ -19,68 +17,29 @@ use super::failures::failure;
 use crate::replica::Replica;
 use crate::status::counters::add;
 
-/// Whether the reads of a session share a confirmation. PURE.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Scope {
-    /// Each read is confirmed.
-    #[default]
-    Closed,
-    /// The next read is confirmed.
-    Open,
-    /// The node has all commits before this [`boot_time`].
-    Confirmed(Duration),
-}
-
-impl Scope {
-    pub(crate) fn must_ask(self, now: Duration) -> bool {
-        match self {
-            Self::Closed | Self::Open => true,
-            Self::Confirmed(asked) => now >= asked + MAX_ANSWER_AGE,
-        }
-    }
-
-    /// The scope after the answer for a read that has arrived at this time.
-    pub(crate) const fn after_answer(self, arrived: Duration) -> Self {
-        match self {
-            Self::Closed => Self::Closed,
-            Self::Open | Self::Confirmed(_) => Self::Confirmed(arrived),
-        }
-    }
-}
-
 /// Waits until this node has all that a read must see.
-pub(super) fn confirm_read(
-    scope: &Cell<Scope>,
-    replica: &Replica,
-    connection: &Connection,
-) -> Result<(), Failure> {
+pub(super) fn confirm_read(replica: &Replica, connection: &Connection) -> Result<(), Failure> {
     // A transaction keeps the state of its first read, even while the node stops.
     if connection.has_read_state() {
         return Ok(());
     }
     check_available(replica)?;
 
-    let arrived = boot_time();
-    if !scope.get().must_ask(arrived) {
-        return Ok(());
-    }
-
-    // A transaction or a scope keeps its state, so it must wait for each entry of its database.
-    if let Some(trial) = confirm_or_try(replica, connection, arrived)? {
+    // A transaction keeps its state, so it must wait for each entry of its database.
+    if let Some(trial) = confirm_or_try(replica, connection)? {
         wait_for_trial(replica, &trial)?;
     }
-    scope.set(scope.get().after_answer(arrived));
     Ok(())
 }
 
-/// Confirms a query that is alone in its transaction, and in no scope. With a trial, the query must
+/// Confirms a query that is alone in its transaction. With a trial, the query must
 /// [try](Connection::try_query) that, or else [wait](wait_for_trial).
 pub(super) fn confirm_query(
     replica: &Replica,
     connection: &Connection,
 ) -> Result<Option<Trial>, Failure> {
     check_available(replica)?;
-    confirm_or_try(replica, connection, boot_time())
+    confirm_or_try(replica, connection)
 }
 
 /// Waits until the entries of a trial are applied, or known to be uncommitted.
@@ -100,11 +59,8 @@ pub(super) fn check_available(replica: &Replica) -> Result<(), Failure> {
     Ok(())
 }
 
-fn confirm_or_try(
-    replica: &Replica,
-    connection: &Connection,
-    arrived: Duration,
-) -> Result<Option<Trial>, Failure> {
+fn confirm_or_try(replica: &Replica, connection: &Connection) -> Result<Option<Trial>, Failure> {
+    let arrived = boot_time();
     let status = replica.raft.status();
     if status.is_elected() {
         return wait_for_lease(replica, arrived).map(|()| None);
@@ -172,20 +128,4 @@ fn refuse(why: &str, replica: &Replica) -> Failure {
     add(&replica.reads.refusals, 1);
     let message = format!("the node cannot answer a fresh read, because {why}; ask the leader");
     failure(Code::BUSY_STALE, message)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_reads_of_a_scope_share_an_answer_and_only_for_a_while() {
-        let (asked, moment) = (Duration::from_secs(9), Duration::from_millis(1));
-        assert!(Scope::Closed.after_answer(asked).must_ask(asked));
-        assert!(Scope::Open.must_ask(asked));
-
-        let scope = Scope::Open.after_answer(asked);
-        assert!(!scope.must_ask(asked + moment));
-        assert!(scope.must_ask(asked + Duration::from_millis(100)));
-    }
 }

@@ -308,8 +308,9 @@ impl<'a> Session<'a> {
             RequestKind::WAIT => self.wait(&mut body),
             RequestKind::EVIDENCE => self.give_evidence(),
             RequestKind::REPEAT | RequestKind::MOVE => self.repeat(request),
+            // For the rolling upgrade from 0.4.0, whose clients send it.
             RequestKind::SCOPE => {
-                self.consistency.set_scope(self.checked(body.u64())? != 0);
+                self.checked(body.u64())?;
                 self.reply(&Response::Empty)
             }
             RequestKind::DEFINE => {
@@ -547,7 +548,7 @@ impl<'a> Session<'a> {
         let counter = match self.consistency {
             Consistency::Leader => &reads.leader,
             Consistency::Local(_) => &reads.local,
-            Consistency::Fresh(_) => &reads.fresh,
+            Consistency::Fresh => &reads.fresh,
         };
         add(counter, only_reads.into());
     }

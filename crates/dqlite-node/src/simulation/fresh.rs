@@ -1,4 +1,4 @@
-//! Clients that read at the level `fresh`, on any node, alone or in scopes of a few reads.
+//! Clients that read at the level `fresh`, on any node, alone or as the first of a transaction.
 //!
 //! A read takes the steps of [`crate::session::fresh`], whose waits are events here. Each read must
 //! see what any client on any machine has written or seen before the read has arrived.
@@ -13,25 +13,19 @@ use super::clients::{last_row, open, query};
 use super::history::DATABASES;
 use super::scenario::{Load, SERVERS, pick};
 use super::{Event, Phase, Step, World};
-use crate::session::fresh::Scope;
 
 const MAX_PAUSE: Duration = Duration::from_millis(60);
 /// The same in a run about permits.
 const SHORT_PAUSE: Duration = Duration::from_millis(12);
-/// Two of these pauses are longer than a scope may keep an answer, even on a slow clock.
-const READ_INTERVAL: Duration = Duration::from_millis(55);
 
-/// The next read of a scope, or a read without one.
+/// A query outside a transaction, or the first one of a transaction.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FreshRead {
     database: usize,
     query: Query,
-    scope: Scope,
-    reads_left: u8,
+    is_in_transaction: bool,
     /// The read must see this row.
     least_row: i64,
-    /// The newest row at the time of the last read. The read after this one must see that row.
-    next_least_row: i64,
     /// The read must see this many views.
     least_views: i64,
 }
@@ -60,8 +54,8 @@ pub(super) enum Served {
 #[derive(Default)]
 pub(super) struct FreshSessions {
     connections: [Option<Connection>; DATABASES.len()],
-    /// The reads that wait for raft, each with its arrival on the clock of the server.
-    waiting: Vec<(FreshRead, Duration, mpsc::Receiver<bool>)>,
+    /// The reads that wait for raft.
+    waiting: Vec<(FreshRead, mpsc::Receiver<bool>)>,
     /// True once a read was confirmed after the faults.
     has_recovered: bool,
 }
@@ -111,21 +105,16 @@ impl World {
             return;
         }
 
-        // The first reads of a scope and of a transaction take the same steps.
-        let acknowledged = self.binding_row(database);
         let mut read = FreshRead {
             database,
             query: Query::LastRow,
-            scope: Scope::Open,
-            reads_left: pick(&mut self.random, &[1, 1, 5]),
-            least_row: acknowledged,
-            next_least_row: acknowledged,
+            is_in_transaction: self.random.u8(..4) == 0,
+            least_row: 0,
             least_views: 0,
         };
-        if self.random.u8(..4) > 0 {
+        if !read.is_in_transaction {
             let queries = [Query::LastRow, Query::Tens, Query::Parity, Query::Views];
-            (read.scope, read.query) = (Scope::Closed, pick(&mut self.random, &queries));
-            read.reads_left = 1;
+            read.query = pick(&mut self.random, &queries);
         }
         self.plan_step(Duration::ZERO, server, Step::FreshRead(read));
     }
@@ -135,17 +124,10 @@ impl World {
         if self.phase == Phase::Quiet {
             return Served::Alone;
         }
-        if read.scope == Scope::Closed {
-            read.least_row = read.least_row.max(self.binding_row(read.database));
-            read.least_views = self.history.tables[read.database].views;
-        }
+        read.least_row = self.binding_row(read.database);
+        read.least_views = self.history.tables[read.database].views;
 
         let arrived = self.servers[server].clock(self.now);
-        if !read.scope.must_ask(arrived) {
-            self.read_fresh(server, read);
-            return Served::Alone;
-        }
-
         let raft = &self.servers[server].running().raft;
         let status = raft.status();
         if !status.is_elected() {
@@ -160,7 +142,7 @@ impl World {
         let connection = self.fresh_connection(server, read.database);
         let enough = match connection.doubts(status.applied, permit.received) {
             Doubts::None => {
-                self.read_confirmed(server, read, arrived);
+                self.read_confirmed(server, read);
                 return Served::Alone;
             }
             Doubts::Trial(trial) if self.try_fresh(server, read, &trial) => return Served::Alone,
@@ -175,11 +157,11 @@ impl World {
 
     /// Ends the reads for which raft has decided.
     pub(super) fn answer_fresh_reads(&mut self, server: usize) {
-        for (read, arrived, answer) in std::mem::take(&mut self.fresh_sessions[server].waiting) {
+        for (read, answer) in std::mem::take(&mut self.fresh_sessions[server].waiting) {
             let waiting = &mut self.fresh_sessions[server].waiting;
             match answer.try_recv() {
-                Ok(true) => self.read_confirmed(server, read, arrived),
-                Err(mpsc::TryRecvError::Empty) => waiting.push((read, arrived, answer)),
+                Ok(true) => self.read_confirmed(server, read),
+                Err(mpsc::TryRecvError::Empty) => waiting.push((read, answer)),
                 Ok(false) | Err(_) => self.history.counts.fresh_refusals += 1,
             }
         }
@@ -194,7 +176,7 @@ impl World {
     fn ask_raft(&mut self, server: usize, read: FreshRead, arrived: Duration, enough: Option<u64>) {
         let answer = self.confirm_by_raft(server, arrived, enough);
         let waiting = &mut self.fresh_sessions[server].waiting;
-        waiting.push((read, arrived, answer));
+        waiting.push((read, answer));
     }
 
     /// Asks whether a server has all that a read must see. The answer may come later.
@@ -222,7 +204,7 @@ impl World {
 
     /// Returns true if the trial has answered the read.
     fn try_fresh(&mut self, server: usize, read: FreshRead, trial: &Trial) -> bool {
-        if read.scope != Scope::Closed {
+        if read.is_in_transaction {
             return false;
         }
 
@@ -237,13 +219,9 @@ impl World {
         true
     }
 
-    fn read_confirmed(&mut self, server: usize, mut read: FreshRead, arrived: Duration) {
+    fn read_confirmed(&mut self, server: usize, read: FreshRead) {
         self.fresh_sessions[server].has_recovered = self.phase == Phase::Recovery;
-        read.scope = read.scope.after_answer(arrived);
-        self.read_fresh(server, read);
-    }
 
-    fn read_fresh(&mut self, server: usize, mut read: FreshRead) {
         // With wrong clocks, the node may not even have the table yet.
         if !self.scenario.has_good_clocks() {
             return;
@@ -259,13 +237,6 @@ impl World {
             }
         };
         self.check_fresh(server, read, result);
-
-        read.reads_left -= 1;
-        if read.reads_left > 0 {
-            read.least_row = result.max(read.next_least_row);
-            read.next_least_row = self.binding_row(read.database);
-            self.plan_step(READ_INTERVAL, server, Step::FreshRead(read));
-        }
     }
 
     fn check_fresh(&mut self, server: usize, read: FreshRead, result: i64) {

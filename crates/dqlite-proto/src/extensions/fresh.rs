@@ -4,24 +4,17 @@
 //! with the leader, and one that it opens on the near node with
 //! [`FRESH_SESSION`](crate::FRESH_SESSION).
 //!
-//! A program can open a *scope*, whose reads share one confirmation. They see the writes that were
-//! acknowledged before the scope began, and the writes of their own process.
-//!
 //! | request | to | purpose |
 //! |---|---|---|
-//! | SCOPE | the near node | Begins or ends a scope. |
 //! | EVIDENCE | the near node | Asks what the open transaction has read. |
 //! | MOVE | the leader | Continues a transaction that has begun on the near node. |
 //! | REPEAT | the leader | The same without evidence, if a node is older or the near one is lost. |
 //!
 //! # Invariants
 //!
-//! 1. The near node confirms each read: by its read permit, or by a question to the leader. In a
-//!    scope, it confirms the first read.
-//! 2. No read goes back in time. After a statement on the leader, the scope begins again.
-//! 3. A scope is confirmed again after [`MAX_ANSWER_AGE`], so no loop and no stream stays behind.
-//! 4. The near node never answers unconfirmed. It [refuses](Refusal), and the leader answers.
-//! 5. Both sessions mean the same. The near node refuses queries about the session itself. After a
+//! 1. The near node confirms each read: by its read permit, or by a question to the leader.
+//! 2. The near node never answers unconfirmed. It [refuses](Refusal), and the leader answers.
+//! 3. Both sessions mean the same. The near node refuses queries about the session itself. After a
 //!    temporary object, or a setting that changes results, the client reads on the leader.
 //!
 //! # Transactions
@@ -47,7 +40,6 @@
 //! and the next statement gets the conflict.
 
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
-use std::time::Duration;
 
 use siphasher::sip::SipHasher13;
 
@@ -58,9 +50,6 @@ use crate::outcome::FailureKind;
 use crate::params::{Params, ParamsRef};
 use crate::result_code::Code;
 use crate::value::ValueRef;
-
-/// The reads of a scope share a confirmation for this time.
-pub const MAX_ANSWER_AGE: Duration = Duration::from_millis(100);
 
 /// Why the leader must run a statement that has failed on the near node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -316,10 +316,10 @@ requests! {
             /// A position that the session has reported before it ran the request.
             position: u64,
         }
-        /// Makes the next read of a [`fresh`](crate::fresh) session ask the leader. A session sends
-        /// it by itself.
+        /// Has no effect. A node announces it to say that it has the level [`fresh`](crate::fresh).
+        /// Clients of version 0.4.0 also send it, so a rolling upgrade needs its answer.
         43 SCOPE Scope [Database] -> EMPTY, Read {
-            /// 0: each later read asks, too. 1: later reads share the answer for a while.
+            /// 1 allows reads to share a confirmation. The node confirms each read anyway.
             is_open: u64,
         }
         /// Continues a transaction that has begun on another node; see [`fresh`](crate::fresh). If

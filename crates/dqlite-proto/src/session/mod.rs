@@ -217,8 +217,8 @@ enum Purpose {
     ProbeQuery(Code),
     /// Requests the position of the statement before it.
     PositionOfStatement,
-    /// The request after it must not run without it: BARRIER, DEFINE, RESUME, SCOPE, REPEAT, MOVE,
-    /// and a delayed savepoint.
+    /// The request after it must not run without it: BARRIER, DEFINE, RESUME, REPEAT, MOVE, and a
+    /// delayed savepoint.
     Precondition,
 }
 
@@ -280,7 +280,6 @@ impl Session {
         self.resume_before(&class)?;
         self.send_delayed_savepoint(request.kind())?;
         self.tell_needs(request);
-        self.tell_scope(request.kind())?;
 
         let ticket = self.enqueue(request, schema, Purpose::Wanted)?;
         self.note_for_near(ticket, request, &class);

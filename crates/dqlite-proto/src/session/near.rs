@@ -7,7 +7,6 @@
 //! [transaction](Session::begin_move) to [`Session::carry`].
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::contention::{Fate, Group};
 use super::near_transaction::{Ending, NearTransaction, Recorder};
@@ -15,7 +14,7 @@ use super::statement_class::{Class, takes_lock};
 use super::transaction::Transaction;
 use super::{Pending, Purpose, Session, Ticket};
 use crate::error::Violation;
-use crate::message::{AnyRequest, RequestEffect, RequestKind, Response};
+use crate::message::{AnyRequest, RequestKind, Response};
 use crate::outcome::FailureKind;
 use crate::params::Params;
 use crate::sql::StatementKind;
@@ -32,10 +31,6 @@ const QUERY_SETTINGS: [&str; 5] = [
 /// After this many moved transactions in a row that have only read, a connection reads on the near
 /// node, whatever conflicts other connections have.
 const MAX_NEEDLESS_MOVES: u8 = 3;
-
-/// Grows with each commit of this process, before the program learns of it. A program expects to
-/// see such a write, also if it has used another connection, as Django does for a second alias.
-static COMMITS: AtomicU64 = AtomicU64::new(0);
 
 /// Where a statement runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,11 +58,6 @@ pub enum Place<'a> {
 #[derive(Debug)]
 pub(super) struct NearReads {
     pub(super) recorder: Recorder,
-    is_in_scope: bool,
-    /// While the node has a scope: the value of [`COMMITS`] when it has begun there.
-    told_commits: Option<u64>,
-    /// True if the node must not go on with the scope that it has.
-    has_new_scope: bool,
 }
 
 /// Why a session with the leader keeps statements that the near node could run.
@@ -134,22 +124,12 @@ impl Session {
     pub fn read_near(&mut self) {
         self.near = Some(Box::new(NearReads {
             recorder: Recorder::new(),
-            is_in_scope: false,
-            told_commits: None,
-            has_new_scope: false,
         }));
     }
 
     /// Returns true if this is a session with the near node.
     pub const fn is_near(&self) -> bool {
         self.near.is_some()
-    }
-
-    /// Lets the node confirm the next read. With `is_open`, later reads share that confirmation.
-    pub fn set_scope(&mut self, is_open: bool) {
-        if let Some(near) = &mut self.near {
-            (near.is_in_scope, near.has_new_scope) = (is_open, true);
-        }
     }
 
     /// Returns true if a transaction is open on the near node, or was when the session was lost.
@@ -190,28 +170,6 @@ impl Session {
                 .expect_evidence(ticket, Arc::clone(&transaction));
         }
         Some(transaction)
-    }
-
-    /// Queues a SCOPE before a request that reads, if the node needs one.
-    pub(super) fn tell_scope(&mut self, next: RequestKind) -> Result<(), Violation> {
-        // A PREPARE can take the state of a transaction, when it connects a virtual table.
-        let reads = matches!(next, RequestKind::WAIT | RequestKind::PREPARE)
-            || next.effect() == Some(RequestEffect::Statement);
-        let Some(near) = self.near.as_ref().filter(|_| reads) else {
-            return Ok(());
-        };
-
-        // A commit of another connection of this process begins the scope again.
-        let wanted = near.is_in_scope.then(|| COMMITS.load(Ordering::Acquire));
-        if wanted != near.told_commits || (near.has_new_scope && near.is_in_scope) {
-            let is_open = near.is_in_scope.into();
-            self.enqueue(&AnyRequest::Scope { is_open }, 0, Purpose::Precondition)?;
-        }
-
-        if let Some(near) = &mut self.near {
-            (near.told_commits, near.has_new_scope) = (wanted, false);
-        }
-        Ok(())
     }
 }
 
@@ -307,15 +265,6 @@ impl Session {
                 _ => Ending::Succeeded,
             };
             return near.recorder.ended(head.ticket, &ending, has_called);
-        }
-
-        let may_have_committed = match &head.class {
-            Class::Untracked => head.kind.effect() == Some(RequestEffect::Statement),
-            Class::Question(_) => true,
-            class => class.may_commit(self.transaction.is_open()),
-        };
-        if may_have_committed && !self.is_local() {
-            COMMITS.fetch_add(1, Ordering::AcqRel);
         }
 
         let is_conflict = matches!(

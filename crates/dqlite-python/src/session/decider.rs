@@ -127,22 +127,18 @@ impl Decider {
         self.core.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns true if the near session can run this statement at once, and prepares it for that.
-    /// Only a query can, because a COMMIT may have to succeed without any session.
+    /// Returns true if the near session can run this statement at once. Only a query can, because a
+    /// COMMIT may have to succeed without any session.
     pub(crate) fn keeps_near(
         &self,
         statement: &Statement,
         near: &Connection,
         leader: Option<&Connection>,
     ) -> bool {
-        let is_near = statement.kind == StatementKind::Select
+        statement.kind == StatementKind::Select
             && !self.core().needs_leader()
             && self.route_of(statement, Some(near), leader) == Route::Near
-            && self.config.get().wants_near_node();
-        if is_near {
-            self.prepare_near(near, false);
-        }
-        is_near
+            && self.config.get().wants_near_node()
     }
 
     fn route_of(
@@ -214,24 +210,6 @@ impl Decider {
 
     fn switch_sessions(&self) {
         self.core().switch_sessions();
-    }
-
-    fn prepare_near(&self, near: &Connection, is_strict: bool) {
-        if let Some(link) = near.state().link() {
-            self.core().prepare_near(link.session_mut(), is_strict);
-        }
-    }
-
-    fn begin_scope(&self) {
-        self.core().begin_scope();
-    }
-
-    fn end_scope(&self) {
-        self.core().end_scope();
-    }
-
-    fn end_scopes(&self) {
-        self.core().end_scopes();
     }
 
     fn begin_loan(&self, leader: Option<&Connection>) {

@@ -73,12 +73,7 @@ async def near_session(core: SessionState, deadline: float | None) -> _native.Co
         if not core.near.is_current:
             core.swap_sessions()
 
-    session = core.session
-    assert session is not None  # noqa: S101 - an invariant
-
-    # A stricter level confirms each read, also in a transaction without a state yet.
-    core.decider.prepare_near(session, core.options.consistency != "fresh")
-    return session
+    return core.session
 
 
 async def _open_near(core: SessionState, deadline: float | None) -> bool:

@@ -225,19 +225,6 @@ class SessionState(ABC):
         near.is_routed = near.is_current or (is_fresh and not self.options.config.is_beside_leader)
         self.settings_changed()
 
-    @contextlib.contextmanager
-    def read_scope(self) -> Generator[None]:
-        """Let the reads of a block share one confirmation."""
-        self.decider.begin_scope()
-        try:
-            yield
-        finally:
-            self.decider.end_scope()
-
-    def end_scopes(self) -> None:
-        """End the scopes of a pool's last borrower, which may have returned it inside one."""
-        self.decider.end_scopes()
-
     def begin_loan(self) -> None:
         """Spare a borrower what the last one has left, if the session ends before its first use."""
         self.decider.begin_loan(self.leader_session)

@@ -5,7 +5,6 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterable, Sequence
-from contextlib import AbstractContextManager
 from copy import copy
 from functools import cached_property, partial
 from types import EllipsisType, TracebackType
@@ -162,10 +161,6 @@ class Connection(ErrorAttributes, Coroutine[Any, Any, "Connection"]):
             other.row_factory, other.text_factory = self.row_factory, self.text_factory
             other.detect_types, other.converters = self.detect_types, self.converters
         return self._others[level]
-
-    def read_scope(self) -> AbstractContextManager[None]:
-        """Return a block whose reads share one confirmation, as `dqlite.Connection` does."""
-        return self._core.read_scope()
 
     def cursor(self) -> Cursor:
         """Return a new cursor."""

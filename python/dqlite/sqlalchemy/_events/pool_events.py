@@ -13,7 +13,6 @@ from typing import Any, Final
 
 from sqlalchemy import event, exc
 
-from dqlite._core.executor import Executor
 from dqlite.sqlalchemy import _migrations
 
 _PROCESS: Final = "dqlite_process"
@@ -24,7 +23,6 @@ def register(pool: Any, *, is_async: bool) -> None:
     """Register the handlers for a pool; they also apply to pools that replace it."""
     event.listen(pool, "connect", _store_process)
     event.listen(pool, "checkout", _check_process)
-    event.listen(pool, "checkout", _end_scopes)
     event.listen(pool, "checkin", _migrations.end)
     if is_async:
         event.listen(pool, "connect", _store_loop)
@@ -39,14 +37,6 @@ def _check_process(_connection: Any, record: Any, _proxy: Any) -> None:
     if record.info.get(_PROCESS) not in {None, os.getpid()}:
         text = "the connection belongs to the parent process"
         raise exc.DisconnectionError(text)
-
-
-def _end_scopes(connection: Any, _record: Any, _proxy: Any) -> None:
-    """End the ``read_scope()`` of a session that has committed inside that block."""
-    # A `creator` may return another driver.
-    core = getattr(getattr(connection, "driver_connection", connection), "_core", None)
-    if isinstance(core, Executor):
-        core.end_scopes()
 
 
 def _store_loop(_connection: Any, record: Any) -> None:

@@ -34,8 +34,6 @@ def view(_request):
     input("insert a row\n")
 
     (before,) = {count() for _ in range(5)}
-    with connection.connection.read_scope():
-        assert count() == before
     with connection.cursor() as cursor:
         cursor.execute(INSERT)
     return HttpResponse(f"{before} {count()}")

@@ -272,12 +272,11 @@ async fn follower_answers_fresh_reads_until_a_transaction_writes() {
     for round in 0..20 {
         insert(&writer, "other").await.unwrap();
 
-        let mut scope = reader.read_scope();
-        let mut transaction = sqlx::Connection::begin(&mut *scope).await.unwrap();
+        let mut transaction = sqlx::Connection::begin(&mut reader).await.unwrap();
         assert_eq!(names(&mut *transaction).await.len(), 2 * round + 1);
         insert(&mut *transaction, "own").await.unwrap();
         transaction.commit().await.unwrap();
-        assert_eq!(names(&mut *scope).await.len(), 2 * round + 2);
+        assert_eq!(names(&mut reader).await.len(), 2 * round + 2);
     }
 
     // The rest of this result stays unread, so the leader compares pages.

@@ -7,6 +7,7 @@
 
 use dqlite::blocking::{Connection, Pool, Transaction};
 use dqlite::{Behavior, Config, Consistency, Retry, pool};
+use dqlite_proto::{FRESH_SESSION, ParamsRef, Request, RequestKind, Value};
 use dqlite_testkit::cluster::{await_that, pause};
 use dqlite_testkit::raw_client::RawClient;
 
@@ -25,7 +26,7 @@ fn beside(trio: &Trio, near: usize) -> Config {
     config.with_consistency(Consistency::Fresh)
 }
 
-/// Stands for another process. A commit of a connection here would begin each scope again.
+/// Shares nothing with the connections of this process.
 fn other_process(trio: &Trio) -> RawClient {
     RawClient::open(&trio.addresses[trio.leader()], "app").unwrap()
 }
@@ -68,7 +69,7 @@ fn start() -> (Trio, usize, Connection) {
 }
 
 #[test]
-fn each_read_and_each_scope_sees_the_writes_before_it() {
+fn each_read_sees_the_writes_before_it() {
     let (trio, near, mut reader) = start();
     let pool = Pool::new(&beside(&trio, near), pool::Options::default()).unwrap();
     let mut loan = pool.get().unwrap();
@@ -76,51 +77,46 @@ fn each_read_and_each_scope_sees_the_writes_before_it() {
 
     for round in 0..20 {
         writer.run(INSERT).unwrap();
-        assert_eq!(count(&mut reader), 4 * round + 1);
+        assert_eq!(count(&mut reader), 3 * round + 1);
 
         writer.run(INSERT).unwrap();
-        assert_eq!(count(&mut loan), 4 * round + 2);
+        assert_eq!(count(&mut loan), 3 * round + 2);
 
-        writer.run(INSERT).unwrap();
-        let mut scope = reader.read_scope();
-        assert_eq!(count(&mut scope), 4 * round + 3);
-        scope.execute(INSERT, ()).unwrap();
-        assert_eq!(count(&mut scope), 4 * round + 4);
+        reader.execute(INSERT, ()).unwrap();
+        assert_eq!(count(&mut reader), 3 * round + 3);
     }
 }
 
+/// In a rolling upgrade, clients of 0.4.0 still open scopes.
 #[test]
-fn reads_of_a_scope_share_questions_but_do_not_stay_behind() {
-    let (trio, near, mut reader) = start();
-    let totals = || ["fresh", "waits"].map(|name| total(&trio, near, name));
-    let [reads_before, waits_before] = totals();
-
-    let mut scope = reader.read_scope();
-    await_that("shared question", || {
-        (0..10).for_each(|_| assert_eq!(count(&mut scope), 0));
-        let [reads, waits] = totals();
-        let is_shared = reads - reads_before > waits - waits_before;
-        is_shared.then_some(()).ok_or((reads, waits))
-    })
-    .unwrap();
-
-    other_process(&trio).run(INSERT).unwrap();
-    await_that("row", || (count(&mut scope) == 1).then_some(()).ok_or(())).unwrap();
-}
-
-#[test]
-fn scope_does_not_go_back_behind_a_statement_of_the_leader() {
-    let (trio, _, mut reader) = start();
+fn scope_is_answered_and_its_reads_see_each_write() {
+    let (trio, near, _) = start();
     let mut writer = other_process(&trio);
+    let mut reader = RawClient::dial(&trio.addresses[near]).unwrap();
+    let open = Request::Open {
+        name: "app",
+        flags: FRESH_SESSION,
+        vfs: "",
+    };
+    reader.ask(&open).unwrap();
 
-    let mut scope = reader.read_scope();
+    reader.send_message(RequestKind::SCOPE.0, 0, &1_u64.to_le_bytes());
+    assert!(reader.answer().is_success());
+
+    let query = Request::QuerySql {
+        sql: COUNT,
+        params: ParamsRef::NONE,
+    };
     for rows in 1..20 {
-        count(&mut scope);
         writer.run(INSERT).unwrap();
 
-        let on_leader = "SELECT count(*) + 0 * changes() FROM ledger";
-        assert_eq!(scope.query_scalar::<i64>(on_leader, ()).unwrap(), rows);
-        assert_eq!(count(&mut scope), rows);
+        // A busy node may refuse a read.
+        let seen = await_that("answer of the near node", || {
+            reader.send(&[query]).unwrap();
+            let answer = reader.answer();
+            answer.cell().cloned().ok_or(answer)
+        });
+        assert_eq!(seen.unwrap(), Value::Integer(rows));
     }
 }
 
@@ -291,8 +287,7 @@ async fn tasks_read_on_the_near_node_and_move_their_transactions() {
     for round in 0..20 {
         writer.execute(INSERT, ()).await.unwrap();
 
-        let mut scope = reader.read_scope();
-        let mut transaction = scope.concurrent_transaction().await.unwrap();
+        let mut transaction = reader.concurrent_transaction().await.unwrap();
         let rows: i64 = transaction.query_scalar(COUNT, ()).await.unwrap();
         assert_eq!(rows, 2 * round + 1);
         transaction.execute(INSERT, ()).await.unwrap();

@@ -2,7 +2,6 @@
 
 mod changes;
 mod functions;
-mod read_scope;
 mod rows;
 mod transaction;
 mod watch;
@@ -23,7 +22,6 @@ use crate::transaction::batch::{Batch, QueryResult};
 use crate::types::row::Row;
 
 pub use changes::ChangeFeed;
-pub use read_scope::ReadScope;
 pub use rows::Rows;
 pub use transaction::Transaction;
 pub use watch::Watch;

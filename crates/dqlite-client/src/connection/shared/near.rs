@@ -90,9 +90,7 @@ impl<D: Driver> ConnectionCore<D> {
                 self.close_near();
                 return Ok(false);
             }
-            Route::Near if self.go_near(deadline).await => {
-                self.decider.prepare_near(self.driver.session_mut(), false);
-            }
+            Route::Near if self.go_near(deadline).await => {}
             Route::Near | Route::Leader => self.go_to_leader(deadline).await?,
         }
         Ok(true)

@@ -23,7 +23,7 @@ use crate::transaction::retry_policy::Policy;
 use crate::transport::exchange::Exchange;
 use crate::types::row::Row;
 
-pub use api::{ChangeFeed, Connection, ReadScope, Rows, Transaction, Watch};
+pub use api::{ChangeFeed, Connection, Rows, Transaction, Watch};
 pub use generic_client::GenericClient;
 pub(crate) use generic_client::{generic_client, sealed};
 #[cfg(feature = "stream")]

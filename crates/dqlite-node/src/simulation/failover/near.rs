@@ -1,6 +1,6 @@
 //! What a simulated server does for the level `fresh`. Its evidence is the last row of the reader.
 //!
-//! [`fresh`](crate::simulation::fresh) has the reads under a permit, and those in a scope.
+//! [`fresh`](crate::simulation::fresh) has the reads under a permit.
 
 use dqlite_proto::AnyRequest;
 use dqlite_proto::fresh::Moved;

@@ -1,7 +1,7 @@
 //! Reads at the level `fresh`, by one client beside each node.
 //!
 //! The clients share nothing with the writers, so only the near node keeps a read from being stale.
-//! Each read is checked from its own beginning, unless a transaction or a scope has begun earlier.
+//! Each read is checked from its own beginning, unless a transaction has begun earlier.
 
 use std::panic::resume_unwind;
 use std::thread;
@@ -19,10 +19,9 @@ const READS_PER_TURN: usize = 3;
 enum Turn {
     Nothing,
     Transaction,
-    Scope,
 }
 
-const TURNS: [Turn; 4] = [Turn::Nothing, Turn::Transaction, Turn::Nothing, Turn::Scope];
+const TURNS: [Turn; 2] = [Turn::Nothing, Turn::Transaction];
 
 /// Works until the run is over. Returns what the successful calls saw at all nodes.
 pub(super) fn run(config: &Config, shared: &Shared) -> Vec<Observation> {
@@ -58,13 +57,7 @@ fn read(config: &Config, shared: &Shared) -> Vec<Observation> {
             continue;
         };
 
-        let result = match turn {
-            Turn::Scope => read_turn(&mut connection.read_scope(), turn, shared, &mut seen),
-            Turn::Nothing | Turn::Transaction => {
-                read_turn(&mut connection, turn, shared, &mut seen)
-            }
-        };
-        if result.is_ok() {
+        if read_turn(&mut connection, turn, shared, &mut seen).is_ok() {
             kept = Some(connection);
         }
     }

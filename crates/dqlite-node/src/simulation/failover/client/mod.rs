@@ -400,9 +400,8 @@ impl World {
     }
 
     fn send_near(&mut self, client: &mut Client) {
-        let is_usable = |it: &&mut Connection| it.session.is_idle() && !it.session.is_lost();
-        if let Some(near) = client.near.as_mut().filter(is_usable) {
-            client.decider.prepare_near(&mut near.session, false);
+        let is_usable = |it: &Connection| it.session.is_idle() && !it.session.is_lost();
+        if client.near.as_ref().is_some_and(is_usable) {
             client.switch(true);
             self.count("statement on the near node");
             return self.send_statement(client);
