@@ -49,8 +49,6 @@ pub struct Policy {
     /// True if a lost transaction is over after its failed COMMIT. Otherwise the driver calls
     /// [`Decider::end_transaction`].
     pub failed_commit_ends_transaction: bool,
-    /// True if a statement is sent again when a live session has refused it as stale.
-    pub repeats_when_stale: bool,
 }
 
 /// The state of one connection that outlives its sessions.
@@ -85,7 +83,6 @@ impl Policy {
             max_sessions: 8,
             search_time,
             failed_commit_ends_transaction: true,
-            repeats_when_stale: false,
         }
     }
 
@@ -95,7 +92,6 @@ impl Policy {
             max_sessions: u32::MAX,
             search_time,
             failed_commit_ends_transaction: false,
-            repeats_when_stale: true,
         }
     }
 }

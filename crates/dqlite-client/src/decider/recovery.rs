@@ -223,9 +223,6 @@ impl Decider {
             (FailureKind::Busy | FailureKind::InProgress, Retry::Here) => {
                 self.busy_pause(call, now)
             }
-            (FailureKind::Stale, Retry::Elsewhere) if self.policy.repeats_when_stale => {
-                Some(self.search_pause(call))
-            }
             _ => None,
         };
         match pause {

@@ -334,9 +334,8 @@ impl Error {
     pub(crate) fn for_commit(&self, is_session_lost: bool) -> Self {
         let (outcome, retry) = match self.retry() {
             _ if self.is_from_administrator() => (Outcome::Refused, Retry::No),
-            _ if is_session_lost => (Outcome::NotSent, Retry::Transaction),
-            Retry::No => (Outcome::Refused, Retry::No),
-            _ => (Outcome::Refused, Retry::Transaction),
+            Retry::No if !is_session_lost => (Outcome::Refused, Retry::No),
+            _ => (Outcome::NotSent, Retry::Transaction),
         };
 
         self.duplicate()

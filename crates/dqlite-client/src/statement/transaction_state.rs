@@ -72,7 +72,7 @@ impl TransactionState {
         matches!(self, Self::Open | Self::MaybeRolledBack)
     }
 
-    /// The state if the call is dropped while its statement runs.
+    /// The state if the call is dropped, or times out, while its statement runs.
     pub(crate) const fn while_running(self) -> Self {
         match self {
             Self::None => Self::None,

@@ -298,11 +298,7 @@ class SessionState(ABC):
         error.message += " (this earlier error has rolled back the transaction)"
         vars(error)[_REPEATED] = True
         error.args = (error.message,)
-        error.outcome = exceptions.Outcome.NOT_SENT
-        if self._kill_error() is not None:
-            error.retry = "no"
-        elif error.retry != "no" or self._is_lost():
-            error.retry = "transaction"
+        error.outcome, error.retry = self._advice_when_broken()
         return error
 
     def must_roll_back(self) -> exceptions.OperationalError:
@@ -321,7 +317,20 @@ class SessionState(ABC):
             reason += f" ({self.first_error.message})"
 
         text = f"the transaction must be rolled back: {reason}"
-        return exceptions.OperationalError(text, outcome="not_sent", retry="transaction")
+        outcome, retry = self._advice_when_broken()
+        return exceptions.OperationalError(text, outcome=outcome, retry=retry)
+
+    def _advice_when_broken(self) -> tuple[exceptions.Outcome, exceptions.Retry]:
+        """Return the outcome and the advice of each later call in the broken transaction.
+
+        If the first error allows no retry, then neither do the later ones. Otherwise a function
+        that catches a violated constraint would run again, with its effects outside the database.
+        """
+        first = self.first_error
+        is_final = first is not None and first.retry == "no" and not self._is_lost()
+        if is_final or self._kill_error() is not None:
+            return exceptions.Outcome.REFUSED, "no"
+        return exceptions.Outcome.NOT_SENT, "transaction"
 
     def _kill_error(self) -> exceptions.SessionKilledError | None:
         """Return the error of a broken transaction, if an administrator has ended it."""

@@ -391,13 +391,16 @@ impl<D: Driver> ConnectionCore<D> {
         // Errors without an address occur before anything is sent.
         let was_cancelled = matches!(error.kind(), ErrorKind::Timeout | ErrorKind::Usage)
             && error.address().is_some();
-        self.transaction.state = if call.effect == Effect::Read && was_cancelled && !self.is_lost()
-        {
+        let is_cancelled_read = call.effect == Effect::Read && was_cancelled && !self.is_lost();
+        self.transaction.state = match error.kind() {
+            // A program that ignores the timeout must not commit without the result of its query.
+            ErrorKind::Timeout if is_cancelled_read => call.before.while_running(),
             // SQLite rolls a transaction back only if the interrupted statement writes.
-            call.before.after_part_of_read()
-        } else {
-            let reported = self.driver.session().status_after_failure();
-            call.before.after(error, reported)
+            _ if is_cancelled_read => call.before.after_part_of_read(),
+            _ => {
+                let reported = self.driver.session().status_after_failure();
+                call.before.after(error, reported)
+            }
         };
 
         if call.before != TransactionState::None {
