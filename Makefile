@@ -76,7 +76,8 @@ ci: ## what a change must pass, from a fresh clone
 
 .PHONY: ci-downloads ci-tests ci-background ci-cargo ci-suites
 ci-downloads:
-	$(MAKE) test-tools lint-tools $(BIN)/.docs-tools $(addprefix $(SUITES)/,django-$(DJANGO) sqlalchemy-2.0 sqlalchemy-2.1)
+	$(MAKE) test-tools lint-tools $(BIN)/.docs-tools $(addprefix $(SUITES)/,django-$(DJANGO) sqlalchemy-2.0 sqlalchemy-2.1 sqlite3) \
+	  $(HRANA)/.installed
 
 ci-tests:
 	$(MAKE) test LONG=1
@@ -90,8 +91,9 @@ ci-cargo:
 	nice -n 19 $(MAKE) verify-rust verify-sqlx verify-api
 	$(MAKE) simulate-cluster
 
+# Each suite keeps at most one CPU busy, so two run at once. The long ones begin first.
 ci-suites:
-	$(MAKE) --assume-old=debug-wheel test-s3-mock test-hrana test-django test-sqlalchemy test-sqlite3 test-debug-wheel
+	$(MAKE) --jobs=2 --assume-old=debug-wheel test-django test-sqlalchemy test-debug-wheel test-s3-mock test-hrana test-sqlite3
 
 .PHONY: verify
 verify: verify-sources verify-rust verify-sqlx verify-python verify-api verify-rustdoc verify-platforms docs ## the read-only checks: formats, lints, types, documentation, licences, compatibility
