@@ -29,7 +29,8 @@ STAGE := tools/stage
 CI_CHAOS_SEED := 1
 # The commit that counts as released.
 RELEASED := 550d17ce
-# Its executable, for the tests of upgrades. It is built unless this variable names one.
+# Its Python package and its executable, for the tests of upgrades. They are built unless named.
+RELEASED_PACKAGE ?= target/released/$(RELEASED)/python/dqlite
 export DQLITE_RELEASED_EXECUTABLE ?= $(CURDIR)/target/released/$(RELEASED)/dqlite
 
 # Cargo would look for the job server of this make.

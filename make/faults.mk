@@ -29,19 +29,12 @@ soak-features: build-tests build-release test-tools $(DQLITE_RELEASED_EXECUTABLE
 	  --python $(BIN)/python --application tests/soak/application.py --logs target/logs \
 	  --duration $(DURATION) $(if $(SEED),--seed $(SEED))
 
-RELEASED_PACKAGE := target/released/$(RELEASED)/python/dqlite
 soak-production: DURATION = 1800
 # The end of the namespace ends all processes of the machines. Its shell reaps their orphans.
 soak-production: build-release test-tools $(RELEASED_PACKAGE) ## a Django site with embedded nodes is upgraded, restarted, broken and overloaded, for half an hour
 	$(STAGE) --show "soak of production" tools/loopback-only unshare --pid --fork --kill-child --mount-proc \
 	  sh -c '"$$@"; exit $$?' init $(CURDIR)/$(BIN)/python tests/soak/production/run.py --released $(RELEASED_PACKAGE) \
 	  --logs target/logs --duration $(DURATION) $(if $(SEED),--seed $(SEED))
-
-$(RELEASED_PACKAGE): | $(BIN)/.tools
-	source=$$(mktemp -d); trap 'rm -rf "$$source"' EXIT; \
-	git archive $(RELEASED) | tar -x -C "$$source"; \
-	PATH=$(CURDIR)/$(BIN):$$PATH $(STAGE) "package of $(RELEASED)" $(BIN)/pip install --no-build-isolation --no-deps \
-	  --target $(@D) "$$source"
 
 .PHONY: simulate
 simulate: build-tests ## 10,000 seeds of leader changes, partitions and crashes under the Rust client
@@ -81,8 +74,8 @@ plant-faults: build-tests ## puts faults into a copy of the source, one at a tim
 	DQLITE_SIM_SEEDS=$(or $(SEEDS),100000) tools/plant-faults $(NAME) -- $(SIMULATE_CLUSTER)
 
 .PHONY: poison
-poison: build-tests ## inputs that kill an upstream node: what they do to one, and to a node of ours (slow, 10 GB of memory)
-	target/debug/poison --stock
+poison: build-tests ## inputs that kill an upstream node must not harm ours (slow, 10 GB of memory); ALL=1 also tries an upstream node
+	$(if $(ALL),target/debug/poison --stock)
 	DQLITE_POISON=slow target/debug/poison --executable target/debug/dqlite
 
 .PHONY: drill-exact

@@ -57,6 +57,10 @@ move-pins: ## pins the versions of Debian's libraries that the mirror has today,
 check-pins: ## fails if the mirror has newer versions than the pinned ones
 	$(STAGE) --show pins cargo run --quiet --locked -p dqlite-build --bin move-pins -- --check
 
+.PHONY: test-packages
+test-packages: ## the wheels, all ways to install, and the other platforms, as root, in stages; needs MUSL_ROOT=
+	exec tools/test-all packages
+
 .PHONY: test-wheel
 test-wheel: build test-tools wheel ## installs the wheel in new environments; builds against a mirror that has dropped a pinned package
 	$(STAGE) "wheel tests" $(BIN)/pytest $(WHEEL_TESTS) $(if $(filter-out release,$(WHEEL_PROFILE)),-k 'not optimized')

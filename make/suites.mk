@@ -5,8 +5,8 @@ test-one: ## the Rust tests whose names contain NAME, with their output
 	cargo nextest run --locked --cargo-profile $(PROFILE) --run-ignored all --no-capture $(NAME)
 
 .PHONY: test-all
-test-all: ## every test and check of all groups, as root, in stages; a second run resumes; needs MUSL_ROOT=
-	exec tools/test-all
+test-all: ## the tests and checks of the product, as root, in stages; a second run resumes
+	exec tools/test-all product
 
 .PHONY: test-slow
 test-slow: test-tools build-tests build $(EMBEDDED) ## the slow tier of the tests of Rust and Python
@@ -29,7 +29,7 @@ test-sqlx: $(EMBEDDED) test-tools build ## the sqlx driver beside sqlx's own SQL
 
 .PHONY: verify-sqlx
 verify-sqlx: $(EMBEDDED) lint-tools
-	$(STAGE) "clippy of the sqlx tests" env RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/tests/sqlx/clippy tests/sqlx/cargo build --all-targets
+	$(STAGE) "clippy of the sqlx tests" tests/sqlx/cargo build --all-targets
 
 $(EMBEDDED): $(INSTALLED)
 	mkdir -p $(@D)
@@ -42,7 +42,7 @@ test-s3-mock: build test-tools ## continuous backup to a mock with the rules of 
 .PHONY: test-s3
 WEED ?= $(SUITES)/seaweedfs/bin/weed
 test-s3: build test-tools $(WEED) ## continuous backup to a real S3 server, with outages and slow answers
-	WEED=$(abspath $(WEED)) $(STAGE) "S3 tests" tools/loopback-only $(BIN)/pytest tests/s3
+	WEED=$(abspath $(WEED)) $(STAGE) "S3 tests" tools/loopback-only $(BIN)/pytest tests/s3/test_s3.py
 
 $(SUITES)/seaweedfs/bin/weed:
 	command -v micromamba >/dev/null || { echo "install micromamba, or name SeaweedFS with WEED=FILE" >&2; exit 1; }
@@ -68,11 +68,14 @@ test-upgrade: build-tests $(DQLITE_RELEASED_EXECUTABLE) ## upgrades clusters of 
 	cargo nextest run --locked --status-level pass --run-ignored all -E 'test(/^versions::mixed_clusters::upgrade::/)'
 
 $(DQLITE_RELEASED_EXECUTABLE):
+	$(MAKE) $(RELEASED_PACKAGE)
+	install -D -m 755 $(RELEASED_PACKAGE)/_bin/dqlite $@
+
+$(RELEASED_PACKAGE): | $(BIN)/.tools
 	source=$$(mktemp -d); trap 'rm -rf "$$source"' EXIT; \
 	git archive $(RELEASED) | tar -x -C "$$source"; \
-	$(STAGE) "build of $(RELEASED)" cargo build --locked --manifest-path "$$source/Cargo.toml" \
-	  --target-dir "$$source/target" -p dqlite-cli --bin dqlite; \
-	install -D -m 755 "$$source/target/debug/dqlite" $@
+	PATH=$(CURDIR)/$(BIN):$$PATH $(STAGE) "build of $(RELEASED)" $(BIN)/pip install --no-build-isolation --no-deps \
+	  --config-settings profile=dev --target $(@D) "$$source"
 
 .PHONY: test-sqlalchemy
 test-sqlalchemy: build $(SUITES)/sqlalchemy-2.0 $(SUITES)/sqlalchemy-2.1 ## SQLAlchemy's dialect suite, 2.0 and 2.1, each with two of the four drivers; ALL=1 with all

@@ -7,6 +7,7 @@ and may give up at any point. It must then start without help, with every acknow
 import errno
 import itertools
 import os
+import random
 import re
 import shlex
 import shutil
@@ -160,7 +161,10 @@ def run(place, addresses, rows, script):
 def test_no_failed_file_operation_loses_a_write(scenario, fault, library, tmp_path):
     addresses, rows = prepare(tmp_path / "prepared", *SCENARIOS[scenario])
     failures = []
-    for number in itertools.count(1, int(os.environ.get("STEP", "1"))):
+
+    # Each sample begins at another operation, so that the runs together try all of them.
+    step = int(os.environ.get("STEP", "1"))
+    for number in itertools.count(random.randint(1, step), step):
         place = tmp_path / str(number)
         subprocess.run(["cp", "-a", "--sparse=always", tmp_path / "prepared", place], check=True)
         script, failure = faulty_executable(place, library, fault, number), None

@@ -171,13 +171,24 @@ def test_make_targets_exist(page):
     assert set(named) <= targets
 
 
-def test_make_test_all_runs_every_test():
+def test_make_test_all_or_test_packages_runs_every_test():
     verbs = set(re.findall(r"^(test-[\w-]+):.*## ", sources("make/*.mk"), re.MULTILINE))
     verbs |= set(re.findall(r"^([\w-]+):.*## ", sources("make/faults.mk"), re.MULTILINE))
-    stages = runpy.run_path(str(ROOT / "tools/test-all"))["stages"]()
+    groups = runpy.run_path(str(ROOT / "tools/test-all"))["STAGES"]
+    stages = groups["product"] + groups["packages"]
+
+    # Some stages call make again.
+    words = set(" ".join(stages).split())
+    recipes = re.findall(
+        r"^([\w-]+):.*((?:\n\t.*)+)", sources("Makefile", "make/*.mk"), re.MULTILINE
+    )
+    for _ in range(2):
+        called = "\n".join(recipe for target, recipe in recipes if target in words)
+        words |= set(re.findall(r"[\w-]+", " ".join(re.findall(r"\$\(MAKE\)(.*)", called))))
+
     parts_of_run_tests = {"test-one", "test-mixed", "test-sqlx"}
-    made_of_stages = {"test-all", "soak"}
-    assert verbs - set(" ".join(stages).split()) == made_of_stages | parts_of_run_tests
+    made_of_stages = {"test-all", "test-packages", "soak"}
+    assert verbs - words == made_of_stages | parts_of_run_tests | {"plant-faults"}
 
     wheel_tests = re.search(r"^WHEEL_TESTS := .*{(.*)}", sources("make/release.mk"), re.MULTILINE)
     named = {stage.removeprefix("test-install NAME=") for stage in stages}

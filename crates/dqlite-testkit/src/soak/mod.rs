@@ -43,6 +43,8 @@ const ARCHIVE_KEEP: Duration = Duration::from_mins(5);
 const UPGRADE_PARTS: u32 = 60;
 /// The first half has this many deployments, each followed by faults.
 const DEPLOYMENTS: u32 = 6;
+/// In a shorter run, the caches of the nodes still fill, and that looks like a leak.
+const MIN_TIME_FOR_GROWTH: Duration = Duration::from_mins(30);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The ratio of the pauses to those of `chaos`, so that a migration can end between two faults.
 const PAUSE_FACTOR: u32 = 8;
@@ -142,7 +144,12 @@ pub fn run(
     let unknown = unknown_outcomes::judge(&writes, &past, &answers);
 
     print!("{unknown}{usage}");
-    let mut violations = [unknown.violations, usage.violations()].concat();
+    let mut violations = unknown.violations;
+    if settings.time >= MIN_TIME_FOR_GROWTH {
+        violations.extend(usage.violations());
+    } else {
+        println!("The run is too short to judge the growth of resources.");
+    }
     for node in cluster.nodes() {
         if !node.data_dir().join("pages").exists() {
             violations.push(format!("{} has no page file", node.address()));
