@@ -137,7 +137,8 @@ async def test_block_that_ignores_errors_commits_all_or_nothing(conn, client, fa
         if fault in ROLLING_BACK:
             with pytest.raises(dqlite.OperationalError) as caught:
                 await done(block.commit())
-            assert (caught.value.outcome, take_rows(conn)) == ("refused", []), (call, position)
+            outcome = "not_sent" if fault == "timeout" else "refused"
+            assert (caught.value.outcome, take_rows(conn)) == (outcome, []), (call, position)
             assert isinstance(caught.value, FAULTS[fault]), (call, position)
         else:
             await done(block.commit())

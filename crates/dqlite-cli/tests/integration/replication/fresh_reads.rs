@@ -100,8 +100,10 @@ fn scope_is_answered_and_its_reads_see_each_write() {
     };
     reader.ask(&open).unwrap();
 
-    reader.send_message(RequestKind::SCOPE.0, 0, &1_u64.to_le_bytes());
-    assert!(reader.answer().is_success());
+    // The words are the id of the database, and 1 for an open scope.
+    let body = [0, 1].map(u64::to_le_bytes).concat();
+    let answer = reader.ask_message(RequestKind::SCOPE.0, 0, &body);
+    assert!(answer.is_success(), "{answer}");
 
     let query = Request::QuerySql {
         sql: COUNT,
