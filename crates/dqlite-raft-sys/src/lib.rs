@@ -7,7 +7,7 @@
 
 #![expect(unsafe_code, non_camel_case_types, reason = "declarations of C")]
 
-mod compat;
+mod libc_shims;
 mod libdqlite;
 
 pub use self::libdqlite::*;

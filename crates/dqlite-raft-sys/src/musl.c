@@ -2,7 +2,7 @@
  *
  * Most come from _FORTIFY_SOURCE: they also get the size of the destination, and end the process
  * rather than overflow it. They are written in C, because stable Rust cannot define variadic
- * functions. compat.rs has the stand-ins that only need another name. */
+ * functions. libc_shims.rs has the stand-ins that only need another name. */
 
 #undef _FORTIFY_SOURCE
 #include <limits.h>

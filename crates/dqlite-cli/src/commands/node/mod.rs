@@ -3,6 +3,7 @@
 
 mod convert;
 mod doctor;
+pub(crate) mod engine;
 mod play;
 mod recover;
 mod serve;

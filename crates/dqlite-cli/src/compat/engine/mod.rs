@@ -1,9 +1,10 @@
 //! `dqlite engine`: the libraries that this executable links.
 
-mod info;
 mod install;
 
 use std::process::ExitCode;
+
+use crate::commands::node::engine as info;
 
 /// Commands for the engine.
 #[derive(Debug, clap::Subcommand)]

@@ -21,7 +21,7 @@ pub(crate) struct Info {
 }
 
 /// Runs the command.
-pub(super) fn run(options: &Info) -> Result<()> {
+pub(crate) fn run(options: &Info) -> Result<()> {
     let executable = env::current_exe().context("find this executable")?;
     let path = executable.to_string_lossy();
     let sqlite = dqlite_store::sqlite_version();
