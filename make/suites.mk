@@ -16,11 +16,6 @@ test-slow: test-tools build-tests build $(EMBEDDED) ## the slow tier of the test
 test-released: test-tools debug-wheel ## the released commit's tests of its manual and of the drop-in packages, against a wheel of today
 	$(STAGE) "tests of $(RELEASED)" $(BIN)/python tools/test-released $(RELEASED) $(DEBUG_DIST)/*.whl
 
-.PHONY: test-compat
-test-compat: ## the deprecated items of dqlite-proto, and the crate in compat/, which nothing else builds
-	$(STAGE) "deprecated items of dqlite-proto" cargo test --locked -p dqlite-proto --test integration compat::
-	$(STAGE) libdqlite-sys cargo test --locked -p libdqlite-sys
-
 .PHONY: test-sqlx
 test-sqlx: $(EMBEDDED) test-tools build ## the sqlx driver beside sqlx's own SQLite driver, and a service that embeds its node
 	$(STAGE) "build of the sqlx tests" tests/sqlx/cargo build --bins --examples --test integration

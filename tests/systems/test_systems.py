@@ -88,4 +88,4 @@ def test_executable_runs_on_debian_11(wheel):
     with zipfile.ZipFile(wheel) as archive:
         archive.extractall(root / "app")
     (root / "app/dqlite/_bin/dqlite").chmod(0o755)
-    assert "linked" in run_in(root, "/app/dqlite/_bin/dqlite", "engine", "info")
+    assert "sqlite   3." in run_in(root, "/app/dqlite/_bin/dqlite", "engine", "info")

@@ -9,20 +9,12 @@ use crate::Result;
 const MAGIC: &[u8] = b"!<arch>\n";
 const HEADER_SIZE: usize = 60;
 
-/// Writes the static library `archive` and the C headers of `package` into `directory`.
+/// Writes the static library `archive` of `package` into `directory`.
 pub(crate) fn unpack(package: &[u8], archive: &str, directory: &Path) -> Result<()> {
-    let is_header = |path: &Path| path.parent() == Some(Path::new("./usr/include"));
-    let files = files(package, |path| is_header(path) || path.ends_with(archive))?;
-    if !files.iter().any(|(path, _)| path.ends_with(archive)) {
+    let Some((_, content)) = files(package, |path| path.ends_with(archive))?.pop() else {
         return Err(format!("it has no file {archive}").into());
-    }
-
-    for (path, content) in files {
-        if let Some(name) = path.file_name() {
-            fs::write(directory.join(name), content)?;
-        }
-    }
-    Ok(())
+    };
+    Ok(fs::write(directory.join(archive), content)?)
 }
 
 /// Returns the content of the first regular file whose name begins with `prefix`.

@@ -15,7 +15,7 @@ const PINNED_ONLY: &str = "Only the pinned package will do, because DQLITE_PINNE
 /// A static library that is ready for the linker.
 #[derive(Debug)]
 pub struct Unpacked {
-    /// The directory with the archive, and with the package's C headers.
+    /// The directory with the archive.
     pub directory: PathBuf,
     /// The upstream version.
     pub version: String,

@@ -16,8 +16,6 @@ mod system;
 
 // The parts of `commands::node`.
 #[cfg(target_os = "linux")]
-mod compat;
-#[cfg(target_os = "linux")]
 mod node_process;
 #[cfg(target_os = "linux")]
 mod recovery;

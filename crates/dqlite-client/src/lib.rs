@@ -68,7 +68,6 @@ pub mod address;
 pub mod admin;
 pub mod blocking;
 pub mod changes;
-mod compat;
 pub mod config;
 mod connection;
 mod consistency;
@@ -95,8 +94,6 @@ mod types;
 use support::{clock, environment};
 
 pub use address::Address;
-#[doc(hidden)]
-pub use compat::*;
 pub use config::Config;
 #[cfg(feature = "tokio")]
 pub use connection::tokio::{

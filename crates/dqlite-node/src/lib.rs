@@ -39,7 +39,7 @@ mod time;
 mod tls;
 
 pub use config::{Complaint, NodeConfig};
-pub use dqlite_raft::{HEADER as LIBDQLITE_HEADER, VERSION as LIBDQLITE_VERSION, exit_now};
+pub use dqlite_raft::{VERSION as LIBDQLITE_VERSION, exit_now};
 pub use error::HostError;
 pub use resources::system_memory::available_memory;
 pub use status::in_flight;

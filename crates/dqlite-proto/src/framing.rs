@@ -2,10 +2,6 @@
 
 use crate::encoding::WORD;
 
-#[doc(hidden)]
-#[expect(deprecated, reason = "keeps the former path")]
-pub use crate::compat::scanner::{Piece, Scanner};
-
 /// The version that a client announces with its first word.
 pub const HANDSHAKE: u64 = 1;
 /// The version before 1.0. It changes only the reply to LEADER.

@@ -192,9 +192,6 @@ fn padded(bytes: &[u8]) -> u64 {
         .fold(0, |word, byte| word << 8 | u64::from(*byte))
 }
 
-#[doc(hidden)]
-pub use crate::compat::items::{Suspect, Suspects};
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

@@ -94,7 +94,6 @@
 
 pub mod capture;
 pub mod capture_text;
-mod compat;
 pub mod database_name;
 mod decode_error;
 pub mod encoding;
@@ -122,8 +121,6 @@ pub use bytes::{Bytes, BytesMut};
 pub use capability::{
     Capabilities, FRESH_SESSION, LOCAL_SESSION, NAME_LOCK_HOLDER, SIZED_TEXT_CLIENT,
 };
-#[doc(hidden)]
-pub use compat::*;
 pub use error::{DecodeError, Failure, ProtocolError, Violation};
 pub use extensions::log_position::LogPosition;
 pub use extensions::{

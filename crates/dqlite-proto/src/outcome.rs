@@ -419,6 +419,3 @@ pub const fn of_loss(progress: Progress, call: RequestContext) -> (Outcome, Retr
         }
     }
 }
-
-#[doc(hidden)]
-pub use crate::compat::items::{After, Call, Verdict};

@@ -15,8 +15,5 @@ pub use self::libdqlite::*;
 /// The version of libdqlite that is linked.
 pub const VERSION: &str = env!("DQLITE_LIBDQLITE_VERSION");
 
-/// The file `dqlite.h` of that version. It is empty if the library came without one.
-pub const HEADER: &[u8] = include_bytes!(env!("DQLITE_HEADER"));
-
 /// Names the linked and the pinned version of libdqlite. It is empty for the pinned package.
 pub const UNPINNED_LIBDQLITE: &str = env!("DQLITE_UNPINNED_DQLITE");

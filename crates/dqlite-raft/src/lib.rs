@@ -53,7 +53,7 @@ pub use boot_clock::boot_time;
 pub use compaction::{Compaction, Expansion};
 pub use disk_room::DiskRoom;
 pub use disk_writes::{DiskFitness, DiskWrites, PendingWrite, WriteFailure};
-pub use dqlite_raft_sys::{HEADER, UNPINNED_LIBDQLITE, VERSION};
+pub use dqlite_raft_sys::{UNPINNED_LIBDQLITE, VERSION};
 pub use error::Error;
 pub use followers::PART_BYTES;
 pub use handle::Raft;

@@ -6,7 +6,6 @@ import json
 import re
 import subprocess
 
-import pytest
 from installation import check_linking
 
 import dqlite
@@ -31,19 +30,6 @@ def test_sqlite_has_the_features_of_debian(conn):
     options = {option for (option,) in conn.execute("PRAGMA compile_options")}
     assert set(FEATURES.split()) <= options
     assert conn.fetchval('SELECT "a string"') == "a string"
-
-
-@pytest.mark.parametrize("flags", [[], ["--suite", "trixie"], ["--from", "/nowhere"]])
-def test_engine_install_needs_nothing(flags, tmp_path):
-    assert "nothing is needed" in run("engine", "install", tmp_path / "engine", *flags).stderr
-    assert list((tmp_path / "engine").iterdir()) == []
-
-
-def test_engine_install_writes_the_header(tmp_path):
-    run("engine", "install", "--header", tmp_path)
-    minor = dqlite.engine_info().version.split(".")[1]
-    words = " ".join((tmp_path / "dqlite.h").read_text().split())
-    assert f"DQLITE_VERSION_MINOR {minor} " in words
 
 
 def test_version_and_status_name_the_same_build(server):

@@ -12,7 +12,7 @@ mod healthcheck;
 mod import;
 mod jobs;
 #[cfg_attr(not(target_os = "linux"), path = "no_node.rs")]
-pub(crate) mod node;
+mod node;
 mod restore;
 mod secret;
 mod sessions;

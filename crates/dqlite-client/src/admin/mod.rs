@@ -45,10 +45,6 @@ pub struct NodeView {
     pub members: Vec<NodeInfo>,
 }
 
-#[doc(hidden)]
-#[expect(deprecated, reason = "keeps the former path")]
-pub use crate::compat::items::Standing;
-
 /// One request and its reply.
 #[derive(Debug)]
 pub(crate) struct SingleRequest {

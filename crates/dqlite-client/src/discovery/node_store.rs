@@ -28,10 +28,6 @@ fn has_voter(members: &[NodeInfo]) -> bool {
 #[derive(Debug, Default)]
 pub struct InMemoryNodeStore(Mutex<Vec<NodeInfo>>);
 
-#[doc(hidden)]
-#[expect(deprecated, reason = "keeps the former path")]
-pub use crate::compat::items::Memory;
-
 impl InMemoryNodeStore {
     /// Creates a store that contains `members`.
     pub const fn new(members: Vec<NodeInfo>) -> Self {

@@ -110,10 +110,6 @@ pub struct AttemptError {
     pub commit: bool,
 }
 
-#[doc(hidden)]
-#[expect(deprecated, reason = "keeps the former path")]
-pub use crate::compat::items::{Fault, Rerun};
-
 impl AttemptError {
     /// The data of an error that matter for a retry.
     pub fn of(error: &Error) -> Self {

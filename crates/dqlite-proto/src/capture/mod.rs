@@ -257,6 +257,3 @@ fn handshake(capture: &[u8]) -> Option<u64> {
 fn word(bytes: &[u8]) -> Option<[u8; WORD]> {
     bytes.first_chunk::<WORD>().copied()
 }
-
-#[doc(hidden)]
-pub use crate::compat::items::{Found, Walk};

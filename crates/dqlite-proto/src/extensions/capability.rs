@@ -13,7 +13,7 @@
 //! +---------------------------------------------------------------+
 //! ```
 //!
-//! The bits stand for INTERRUPT, the copying of files, and the requests 20 to 33. Older nodes send
+//! The bits stand for INTERRUPT, for nothing, and for the requests 20 to 33. Older nodes send
 //! only the bits, and older clients ignore the list.
 //!
 //! The flags of an OPEN and the id of a CLIENT, which upstream servers ignore, have the same mark.
@@ -35,13 +35,12 @@ pub struct Capabilities([u16; 16]);
 
 /// The position of a feature in the set. The first 16 positions are the bits of a WELCOME.
 #[derive(Clone, Copy)]
-pub(crate) struct Feature(u8);
+struct Feature(u8);
 
 impl Feature {
     const INTERRUPT: Self = Self(0);
-    pub(crate) const FILES: Self = Self(1);
 
-    /// The extensions follow the other two features, in the order of their numbers.
+    /// The extensions follow INTERRUPT and an unused bit, in the order of their numbers.
     const fn of(extension: RequestKind) -> Self {
         Self(extension.0.saturating_sub(FIRST_EXTENSION - 2))
     }
@@ -161,7 +160,7 @@ impl Capabilities {
         self.set(Feature::of(RequestKind::BATCH), false)
     }
 
-    pub(crate) const fn of_bits(bits: u16) -> Self {
+    const fn of_bits(bits: u16) -> Self {
         let mut words = [0; 16];
         words[0] = bits;
         Self(words)
@@ -174,11 +173,11 @@ impl Capabilities {
 
 #[expect(clippy::indexing_slicing, reason = "a byte divided by 16 is below 16")]
 impl Capabilities {
-    pub(crate) const fn has(self, Feature(position): Feature) -> bool {
+    const fn has(self, Feature(position): Feature) -> bool {
         self.0[position as usize / 16] & (1 << (position % 16)) != 0
     }
 
-    pub(crate) const fn set(mut self, Feature(position): Feature, is_present: bool) -> Self {
+    const fn set(mut self, Feature(position): Feature, is_present: bool) -> Self {
         let (word, bit) = (&mut self.0[position as usize / 16], 1 << (position % 16));
         *word = if is_present {
             *word | bit

@@ -27,8 +27,6 @@ use crate::violation::Violation;
 
 pub use self::field::{FieldType, FieldValue, RequestField, RequestForm};
 pub use self::response::{DecodeContext, Response};
-#[doc(hidden)]
-pub use crate::compat::items::Asked;
 
 /// The effect of a request on a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -311,6 +311,3 @@ fn files(mut reader: Reader<'_>, body: &Bytes) -> Result<Response, DecodeError> 
     reader.finish()?;
     Ok(Response::Files(files))
 }
-
-#[doc(hidden)]
-pub use crate::compat::items::Asked;

@@ -1,7 +1,6 @@
 //! Tests of the protocol.
 
 mod capture_text;
-mod compat;
 mod corpus;
 mod golden;
 mod outcome;

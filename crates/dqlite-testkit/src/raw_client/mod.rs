@@ -28,9 +28,6 @@ const QUESTION_TIMEOUT: Duration = Duration::from_secs(5);
 const SETTLED_AFTER: Duration = Duration::from_millis(300);
 const FAILURE_TEXT_LIMIT: usize = 64 << 10;
 
-/// The former name, for tests that use it.
-pub use RawClient as Raw;
-
 /// One connection over TCP.
 #[derive(Debug)]
 pub struct RawClient {

@@ -74,7 +74,7 @@ impl Graph {
     }
 }
 
-const OURS: [&str; 18] = [
+const OURS: [&str; 17] = [
     "dqlite",
     "dqlite-archive",
     "dqlite-health",
@@ -91,7 +91,6 @@ const OURS: [&str; 18] = [
     "dqlite-store",
     "dqlite-testkit",
     "dqlite-tls",
-    "libdqlite-sys",
     "sqlx-dqlite",
 ];
 
@@ -108,7 +107,6 @@ fn crates_depend_on_allowed_crates_only() {
     let graph = Graph::resolve(&[]);
     let allowed = [
         ("dqlite-proto", &[][..]),
-        ("libdqlite-sys", &[]),
         ("dqlite-raft-sys", &[]),
         ("dqlite-log", &[]),
         ("dqlite-raft", &["dqlite-log", "dqlite-raft-sys"]),
@@ -186,16 +184,6 @@ fn protocol_depends_on_no_crate_with_io() {
         .map(String::as_str)
         .collect();
     assert_eq!(known, ["bytes", "siphasher", "thiserror"]);
-}
-
-#[test]
-fn only_libdqlite_sys_loads_libraries() {
-    let graph = Graph::resolve(&[]);
-    let openers: Vec<_> = OURS
-        .iter()
-        .filter(|name| graph.0.contains_key(**name) && graph.direct(name).contains("libloading"))
-        .collect();
-    assert_eq!(openers, [&"libdqlite-sys"]);
 }
 
 #[test]

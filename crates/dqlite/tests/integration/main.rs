@@ -1,5 +1,4 @@
 //! Tests of the public crate and its supervisor.
 
 mod options;
-mod released_api;
 mod supervisor;

@@ -1,55 +1,37 @@
-//! `dqlite engine info`: the versions of the linked libraries.
+//! `dqlite engine info`: the versions of the linked libraries. Python's `engine_info()` runs it.
 
 use std::env;
 use std::io::{self, Write as _};
-use std::path::PathBuf;
 
 use dqlite_node::LIBDQLITE_VERSION;
 use serde_json::json;
 
+use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Context as _, Result};
 
-/// Options of `dqlite engine info`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct Info {
-    /// Has no effect.
-    #[arg(long, value_name = "PATH", hide = true)]
-    engine: Option<PathBuf>,
-    /// Print JSON.
-    #[arg(long)]
-    json: bool,
+#[derive(Clone, Copy, Debug, clap::Subcommand)]
+pub(crate) enum Engine {
+    /// Show the versions of libdqlite and SQLite in this executable.
+    Info {
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
+    },
 }
 
-/// Runs the command.
-pub(crate) fn run(options: &Info) -> Result<()> {
+pub(super) fn run(Engine::Info { json }: Engine) -> Result<ExitStatus> {
     let executable = env::current_exe().context("find this executable")?;
     let path = executable.to_string_lossy();
     let sqlite = dqlite_store::sqlite_version();
+
     let mut out = io::stdout().lock();
-    if options.json {
-        let report = json!({
-            "path": path,
-            "place": "linked",
-            "version": LIBDQLITE_VERSION,
-            "version_text": LIBDQLITE_VERSION,
-            "sqlite": sqlite,
-            // Programs that were written for an engine loaded at run time read these.
-            "missing": [],
-            "hooks": [],
-            "bundle": null,
-            "tried": [],
-        });
+    if json {
+        let report = json!({ "path": path, "version": LIBDQLITE_VERSION, "sqlite": sqlite });
         writeln!(out, "{report:#}")?;
     } else {
-        let lines = [
-            ("path", &*path),
-            ("place", "linked"),
-            ("version", LIBDQLITE_VERSION),
-            ("sqlite", sqlite),
-        ];
-        for (name, value) in lines {
-            writeln!(out, "{name:13}{value}")?;
-        }
+        writeln!(out, "path     {path}")?;
+        writeln!(out, "version  {LIBDQLITE_VERSION}")?;
+        writeln!(out, "sqlite   {sqlite}")?;
     }
-    Ok(())
+    Ok(ExitStatus::Success)
 }

@@ -3,7 +3,7 @@
 
 mod convert;
 mod doctor;
-pub(crate) mod engine;
+mod engine;
 mod play;
 mod recover;
 mod serve;
@@ -17,11 +17,11 @@ use dqlite_control::options::help_text;
 
 use self::convert::Convert;
 use self::doctor::Doctor;
+use self::engine::Engine;
 use self::play::Play;
 use self::recover::Recover;
 use self::serve::Serve;
 use crate::cli::failure::finish;
-use crate::compat;
 use crate::node_process;
 
 #[derive(Debug, Subcommand)]
@@ -39,8 +39,9 @@ pub(crate) enum NodeCommand {
     SharedSupervisor {
         data_dir: PathBuf,
     },
-    #[command(flatten)]
-    Compat(compat::Command),
+    /// Describe the libraries in this executable.
+    #[command(subcommand, hide = true)]
+    Engine(Engine),
 }
 
 impl NodeCommand {
@@ -51,7 +52,7 @@ impl NodeCommand {
                 Ok(status) => std::process::exit(status),
                 Err(error) => Err(error.into()),
             },
-            Self::Compat(command) => return command.run(),
+            Self::Engine(command) => engine::run(*command),
             Self::Doctor(doctor) => doctor::run(doctor),
             Self::Recover(recover) => recover::run(recover),
             Self::Convert(convert) => convert::run(convert),
@@ -67,8 +68,6 @@ pub(crate) struct Node {
     /// How the process receives its options and reports events.
     #[arg(long, value_enum)]
     pub(crate) control: Control,
-    #[command(flatten)]
-    obsolete: compat::ObsoleteFlags,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

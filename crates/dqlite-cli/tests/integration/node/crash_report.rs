@@ -15,7 +15,7 @@ use dqlite::{Config, CrashReport, ErrorKind, Event, Node};
 use dqlite_proto::outcome::Retry;
 use dqlite_proto::{Code, Params, Request, ResponseKind, ValueRef};
 use dqlite_testkit::ports;
-use dqlite_testkit::raw_client::{Raw, query};
+use dqlite_testkit::raw_client::{RawClient, query};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -64,7 +64,7 @@ fn crash_report_lists_statements_without_parameters() {
     let params = secret.as_ref();
 
     // A prepared statement, and one after it that has not started.
-    let mut first = Raw::open(&address, "test").unwrap();
+    let mut first = RawClient::open(&address, "test").unwrap();
     first.run("CREATE TABLE t(v)").unwrap();
     let prepared = first.ask(&Request::Prepare { sql: ENDLESS }).unwrap();
     assert_eq!(prepared.kind(), ResponseKind::STMT);
@@ -77,14 +77,14 @@ fn crash_report_lists_statements_without_parameters() {
         .unwrap();
     assert_eq!(first.reply().unwrap().kind(), ResponseKind::SERVER);
     // A statement that is not prepared, and an idle connection.
-    let mut second = Raw::open(&address, "test").unwrap();
+    let mut second = RawClient::open(&address, "test").unwrap();
     let endless = Request::QuerySql {
         sql: ENDLESS,
         params,
     };
     second.send(&[Request::Leader, endless]).unwrap();
     assert_eq!(second.reply().unwrap().kind(), ResponseKind::SERVER);
-    let mut idle = Raw::open(&address, "test").unwrap();
+    let mut idle = RawClient::open(&address, "test").unwrap();
     idle.run("INSERT INTO t VALUES ('idle')").unwrap();
 
     let report = shoot(&node, &events);
@@ -100,7 +100,10 @@ fn crash_report_lists_statements_without_parameters() {
     assert_eq!(node.last_crash().unwrap(), report);
 
     // The restarted process has a new record.
-    Raw::open(&address, "test").unwrap().run("SELECT 1").ok();
+    RawClient::open(&address, "test")
+        .unwrap()
+        .run("SELECT 1")
+        .ok();
     let report = shoot(&node, &events);
     assert_eq!(report.to_string(), "killed by SIGABRT");
     node.stop().unwrap();

@@ -256,7 +256,7 @@ fn malformed_address_prevents_start() {
 /// Sends a line to the executable without the library, and returns its messages and exit status.
 fn last_line(input: &str) -> (Value, Option<i32>) {
     let mut command = Command::new(EXECUTABLE);
-    command.args(["node", "--control", "stdio", "--engine", "has-no-effect"]);
+    command.args(["node", "--control", "stdio"]);
     let pipes = command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())

@@ -17,7 +17,7 @@ use dqlite_proto::batch::{StatementReply, push_statement};
 use dqlite_proto::{AnyRequest, Bytes, Code, Params, ParamsRef, Request, Response, ValueRef};
 use dqlite_testkit::cluster::await_that;
 use dqlite_testkit::ports;
-use dqlite_testkit::raw_client::{Raw, Reply, exec, query};
+use dqlite_testkit::raw_client::{RawClient, Reply, exec, query};
 use tempfile::TempDir;
 
 const EXECUTABLE: &str = env!("CARGO_BIN_EXE_dqlite");
@@ -141,8 +141,8 @@ impl Served {
         }
     }
 
-    fn open(&self) -> Raw {
-        Raw::open(&self.address, "test").unwrap()
+    fn open(&self) -> RawClient {
+        RawClient::open(&self.address, "test").unwrap()
     }
 
     fn counted(&self, what: &str) -> u64 {
@@ -161,7 +161,7 @@ impl Served {
     }
 
     /// Sends requests, and waits until the node has them.
-    fn send(&self, requests: &mut [(&mut Raw, Request<'_>)]) {
+    fn send(&self, requests: &mut [(&mut RawClient, Request<'_>)]) {
         let before = self.counted("requests");
         for (raw, request) in &mut *requests {
             raw.send(&[*request]).unwrap();
@@ -230,7 +230,7 @@ fn transcript(served: &Served, client: u64, program: &[String]) -> Vec<String> {
     program.iter().enumerate().map(run).collect()
 }
 
-fn reply(raw: &mut Raw, step: usize, sql: &str) -> Reply {
+fn reply(raw: &mut RawClient, step: usize, sql: &str) -> Reply {
     if step.is_multiple_of(3) && !sql.contains("; ") && !sql.starts_with("SELECT") {
         return run_prepared(raw, sql);
     }
@@ -243,7 +243,7 @@ fn reply(raw: &mut Raw, step: usize, sql: &str) -> Reply {
     raw.reply().unwrap()
 }
 
-fn run_prepared(raw: &mut Raw, sql: &str) -> Reply {
+fn run_prepared(raw: &mut RawClient, sql: &str) -> Reply {
     raw.send(&[Request::Prepare { sql }]).unwrap();
     let reply = raw.reply().unwrap();
     let Ok(Response::Stmt { id: statement, .. }) = reply.decode() else {
@@ -285,7 +285,7 @@ fn results(reply: &Reply) -> Vec<StatementReply> {
 }
 
 /// Runs a whole transaction as a client does, and describes its results.
-fn run_batch(raw: &mut Raw, statements: &[&str]) -> String {
+fn run_batch(raw: &mut RawClient, statements: &[&str]) -> String {
     let tuple = batch(statements);
     let request = AnyRequest::Batch {
         statements: tuple.as_ref(),
@@ -325,7 +325,7 @@ fn run_batch(raw: &mut Raw, statements: &[&str]) -> String {
     described.join(", ")
 }
 
-fn last_insert_id(raw: &mut Raw) -> i64 {
+fn last_insert_id(raw: &mut RawClient) -> i64 {
     let reply = raw.ask(&query("SELECT last_insert_rowid()")).unwrap();
     let Ok(Response::Rows(frame)) = reply.decode() else {
         panic!("no rows");
@@ -386,7 +386,7 @@ fn long_tier_grouped_writes_have_the_results_of_single_ones() {
 }
 
 /// The ids in the table `t`.
-fn ids(raw: &mut Raw) -> Bytes {
+fn ids(raw: &mut RawClient) -> Bytes {
     let reply = raw.ask(&query("SELECT group_concat(id) FROM t")).unwrap();
     reply.body
 }

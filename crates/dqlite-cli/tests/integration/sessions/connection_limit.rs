@@ -14,7 +14,7 @@ use dqlite::{AttemptKind, Config, NodeBuilder, Outcome};
 use dqlite_proto::Request;
 use dqlite_testkit::Cluster;
 use dqlite_testkit::cluster::CLUSTER_TIMEOUT;
-use dqlite_testkit::raw_client::Raw;
+use dqlite_testkit::raw_client::RawClient;
 
 const EXECUTABLE: &str = env!("CARGO_BIN_EXE_dqlite");
 const SECRET: &str = "7f3c1be09a5d4e2288c46f0b1d9e3a57";
@@ -93,7 +93,7 @@ fn full_leader_keeps_its_cluster_and_its_operator() {
 fn very_slow_idle_visitor_leaves_the_reserve() {
     let cluster = start(1, None);
     let mut clients = fill(&config(&cluster));
-    let mut visitor = Raw::dial(&cluster.address(0)).unwrap();
+    let mut visitor = RawClient::dial(&cluster.address(0)).unwrap();
     visitor.ask(&Request::Leader).unwrap();
     let notice = visitor.reply().unwrap().failure().unwrap();
     assert!(notice.message.contains("max_connections"), "{notice}");

@@ -13,7 +13,7 @@ use dqlite::{Node, NodeBuilder};
 use dqlite_proto::{Code, Request, ResponseKind};
 use dqlite_testkit::cluster::await_that;
 use dqlite_testkit::ports;
-use dqlite_testkit::raw_client::{Raw, exec, query};
+use dqlite_testkit::raw_client::{RawClient, exec, query};
 use tempfile::TempDir;
 
 const EXECUTABLE: &str = env!("CARGO_BIN_EXE_dqlite");
@@ -59,8 +59,8 @@ impl Served {
         served
     }
 
-    fn open(&self) -> Raw {
-        Raw::open(&self.address, "test").unwrap()
+    fn open(&self) -> RawClient {
+        RawClient::open(&self.address, "test").unwrap()
     }
 
     fn rows(&self) -> u64 {
@@ -78,13 +78,13 @@ impl Served {
 }
 
 /// Returns the result of `SELECT count(*) FROM t`.
-fn count(raw: &mut Raw) -> u64 {
+fn count(raw: &mut RawClient) -> u64 {
     let reply = raw.ask(&query("SELECT count(*) FROM t")).unwrap();
     let (words, _) = reply.body.as_chunks::<8>();
     u64::from_le_bytes(words[words.len() - 2])
 }
 
-fn assert_interrupted(raw: &mut Raw) {
+fn assert_interrupted(raw: &mut RawClient) {
     let failure = raw.reply().unwrap().failure().unwrap();
     assert_eq!(failure.code, Code::INTERRUPT, "{failure}");
 }
@@ -302,7 +302,7 @@ fn closed_connection_with_queued_requests_is_noticed() {
 fn abandoned_queries_end() {
     let served = Served::start();
     let mut other = served.open();
-    let mut clients: Vec<Raw> = (0..20).map(|_| served.open()).collect();
+    let mut clients: Vec<RawClient> = (0..20).map(|_| served.open()).collect();
     for client in &mut clients {
         client.send(&[query(ENDLESS)]).unwrap();
     }
@@ -346,7 +346,7 @@ fn statement_timeout_is_reported() {
 #[test]
 fn stop_interrupts_running_statements() {
     let served = Served::start();
-    let mut clients: Vec<Raw> = (0..4).map(|_| served.open()).collect();
+    let mut clients: Vec<RawClient> = (0..4).map(|_| served.open()).collect();
     for client in &mut clients {
         client.send(&[query(ENDLESS)]).unwrap();
     }

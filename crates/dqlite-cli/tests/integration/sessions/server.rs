@@ -10,7 +10,7 @@ use std::time::Duration;
 use dqlite::{Node, NodeBuilder};
 use dqlite_proto::{Capabilities, Code, Params, Request, Response, ResponseKind, Role, ValueRef};
 use dqlite_testkit::cluster::await_that;
-use dqlite_testkit::raw_client::{Raw, encode, exec, query};
+use dqlite_testkit::raw_client::{RawClient, encode, exec, query};
 use dqlite_testkit::{ports, raw_client};
 use tempfile::TempDir;
 
@@ -41,8 +41,8 @@ impl Served {
         }
     }
 
-    fn open(&self) -> Raw {
-        Raw::open(&self.address, "test").unwrap()
+    fn open(&self) -> RawClient {
+        RawClient::open(&self.address, "test").unwrap()
     }
 
     fn is_serving(&self) -> bool {
@@ -50,7 +50,7 @@ impl Served {
     }
 }
 
-fn kinds(raw: &mut Raw, count: usize) -> Vec<(ResponseKind, u64)> {
+fn kinds(raw: &mut RawClient, count: usize) -> Vec<(ResponseKind, u64)> {
     (0..count)
         .map(|_| {
             let reply = raw.reply().unwrap();
@@ -62,7 +62,7 @@ fn kinds(raw: &mut Raw, count: usize) -> Vec<(ResponseKind, u64)> {
 #[test]
 fn refusals_keep_request_order() {
     let served = Served::start();
-    let mut raw = Raw::dial(&served.address).unwrap();
+    let mut raw = RawClient::dial(&served.address).unwrap();
     let memory = Request::Open {
         name: ":memory:",
         flags: 0,
@@ -139,7 +139,7 @@ fn malformed_message_closes_after_earlier_replies() {
 #[test]
 fn handshake_reports_capabilities() {
     let served = Served::start();
-    let mut raw = Raw::dial(&served.address).unwrap();
+    let mut raw = RawClient::dial(&served.address).unwrap();
     let reply = raw.ask(&Request::Client { id: 1 }).unwrap();
     let Response::Welcome {
         heartbeat_timeout_ms,
@@ -242,10 +242,10 @@ fn malformed_large_request_is_not_executed() {
 #[test]
 fn connection_without_handshake_is_closed() {
     let served = Served::start_with(|builder| builder.option("handshake_timeout", 0.3));
-    let mut silent = Raw::silent(&served.address).unwrap();
-    let mut half = Raw::silent(&served.address).unwrap();
+    let mut silent = RawClient::silent(&served.address).unwrap();
+    let mut half = RawClient::silent(&served.address).unwrap();
     half.send_bytes(&[1, 0, 0]).unwrap();
-    let mut wrong = Raw::silent(&served.address).unwrap();
+    let mut wrong = RawClient::silent(&served.address).unwrap();
     wrong.send_bytes(&[9; 8]).unwrap();
     assert!(wrong.is_closed().unwrap());
     assert!(silent.is_closed().unwrap() && half.is_closed().unwrap());
@@ -255,8 +255,8 @@ fn connection_without_handshake_is_closed() {
 #[test]
 fn connection_limit_is_enforced() {
     let served = Served::start_with(|builder| builder.option("max_connections", 4));
-    let mut clients: Vec<Raw> = (0..4).map(|_| served.open()).collect();
-    let mut fifth = Raw::dial(&served.address).unwrap();
+    let mut clients: Vec<RawClient> = (0..4).map(|_| served.open()).collect();
+    let mut fifth = RawClient::dial(&served.address).unwrap();
     for request in [Request::open("test"), Request::Dump { name: "test" }] {
         fifth.send(&[request]).unwrap();
         let refusal = fifth.reply().unwrap().failure().unwrap();
@@ -267,7 +267,10 @@ fn connection_limit_is_enforced() {
         );
     }
     clients.pop();
-    await_that("room for a client", || Raw::open(&served.address, "test")).unwrap();
+    await_that("room for a client", || {
+        RawClient::open(&served.address, "test")
+    })
+    .unwrap();
 }
 
 #[test]
@@ -340,12 +343,15 @@ fn oversized_replies_are_rejected() {
     raw.run("CREATE TABLE b(x)").unwrap();
     let dump = Request::Dump { name: "test" };
     for _ in 0..2 {
-        let reply = Raw::dial(&served.address).unwrap().ask(&dump).unwrap();
+        let reply = RawClient::dial(&served.address)
+            .unwrap()
+            .ask(&dump)
+            .unwrap();
         assert!(reply.body.len() < 64 << 20);
         raw.run("INSERT INTO b VALUES (zeroblob(34000000))")
             .unwrap();
     }
-    let mut dumping = Raw::dial(&served.address).unwrap();
+    let mut dumping = RawClient::dial(&served.address).unwrap();
     dumping.send(&[dump, Request::Leader]).unwrap();
     let failure = dumping.reply().unwrap().failure().unwrap();
     assert_eq!(failure.code, Code::TOOBIG);
@@ -396,7 +402,7 @@ fn last_voter_cannot_be_demoted() {
 fn member_of_another_cluster_is_not_added() {
     let served = Served::start();
     let other = Served::start();
-    let mut raw = Raw::dial(&served.address).unwrap();
+    let mut raw = RawClient::dial(&served.address).unwrap();
     let add = Request::Add {
         id: 77,
         address: &other.address,
@@ -411,7 +417,7 @@ fn unknown_peer_cannot_open_raft_stream() {
     let served = Served::start();
     let own = raw_client::members(&served.address).unwrap().remove(0);
     for (id, address) in [(5, "127.0.0.1:1"), (own.id + 1, own.address.as_str())] {
-        let mut raw = Raw::dial(&served.address).unwrap();
+        let mut raw = RawClient::dial(&served.address).unwrap();
         raw.send(&[Request::Connect { id, address }]).unwrap();
         // Raft would accept the sender of entries with a later term as leader.
         let words = [1_u64, 40, 200, 0, 0, 0, 0];

@@ -113,10 +113,6 @@ pub enum ProbeAnswer {
     Failed(AttemptKind, String),
 }
 
-#[doc(hidden)]
-#[expect(deprecated, reason = "keeps the former path")]
-pub use crate::compat::items::Answer;
-
 /// A search for the leader.
 #[derive(Debug)]
 pub struct Search {

@@ -44,8 +44,7 @@ pub(super) fn expand<'a>(mut text: &'a str, mut path: Module, found: &mut Vec<Mo
     }
 }
 
-/// The paths that begin with `crate` or `super`, outside of comments and unit tests. A re-export
-/// from `compat` only keeps a former path, and does not count.
+/// The paths that begin with `crate` or `super`, outside of comments and unit tests.
 fn paths(module: &Module, text: &str) -> Vec<Module> {
     let code = text
         .split("#[cfg(test)]\nmod tests {")
@@ -53,8 +52,7 @@ fn paths(module: &Module, text: &str) -> Vec<Module> {
         .unwrap_or_default();
     let lines = code
         .lines()
-        .filter(|line| !line.trim_start().starts_with("//"))
-        .filter(|line| !line.starts_with("pub use crate::compat::"));
+        .filter(|line| !line.trim_start().starts_with("//"));
     let (code, mut found) = (lines.collect::<Vec<_>>().join("\n"), Vec::new());
     let starts = code
         .match_indices("crate::")

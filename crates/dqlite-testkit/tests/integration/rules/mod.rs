@@ -2,6 +2,5 @@
 //!
 //! `make verify-sources` compiles this folder alone, in seconds. So it may use no other crate.
 
-mod compat;
 mod imports;
 mod sources;

@@ -75,7 +75,6 @@ fn rust_files_begin_with_a_description() {
 #[test]
 fn unsafe_only_in_allowed_files() {
     let allowed = [
-        "compat/libdqlite-sys/src/",
         "crates/dqlite-raft-sys/src/",
         "crates/dqlite-raft/src/libdqlite/",
         "crates/dqlite-raft/src/memory_advice.rs",

@@ -48,8 +48,6 @@ pub(crate) struct Recover {
     /// Print JSON.
     #[arg(long)]
     json: bool,
-    #[command(flatten)]
-    obsolete: crate::compat::ObsoleteFlags,
 }
 
 const EXAMPLES: &str = "\
