@@ -9,8 +9,8 @@ use std::sync::Arc;
 use dqlite_proto::framing::HANDSHAKE;
 use dqlite_proto::message::DecodeContext;
 use dqlite_proto::{
-    Abandoned, AnyRequest, Bytes, Code, Columns, Event, Failure, Header, Limits, Params, ParamsRef,
-    Request, Response, RowsFrame, ServerClass, Session, Ticket, ValueRef, encoding, sql,
+    Abandoned, Bytes, Code, Columns, Event, Failure, Header, Limits, Params, ParamsRef, Request,
+    Response, RowsFrame, ServerClass, Session, Ticket, ValueRef, encoding, sql,
 };
 
 /// A header and a body. What decodes must encode and decode to the same again.
@@ -19,7 +19,7 @@ pub fn decode_request(data: &[u8]) {
         return;
     };
     let header = Header::decode(*header);
-    let Ok(request) = AnyRequest::decode(header, whole_words(body)) else {
+    let Ok(request) = Request::decode(header, whole_words(body)) else {
         return;
     };
     let mut bytes = Vec::new();
@@ -29,9 +29,9 @@ pub fn decode_request(data: &[u8]) {
     let (again, after) = bytes.split_first_chunk().expect("a header");
     let again = Header::decode(*again);
     assert_eq!(again.body_bytes(), after.len() as u64);
-    let read = AnyRequest::decode(again, after).expect("our own bytes");
+    let read = Request::decode(again, after).expect("our own bytes");
     assert_same_request(&request, &read);
-    if let AnyRequest::ExecSql { sql, .. } | AnyRequest::QuerySql { sql, .. } = request {
+    if let Request::ExecSql { sql, .. } | Request::QuerySql { sql, .. } = request {
         lex(sql.as_bytes());
     }
 }
@@ -42,7 +42,7 @@ fn whole_words(body: &[u8]) -> &[u8] {
 }
 
 /// Equal up to values that are not equal to themselves.
-fn assert_same_request(one: &AnyRequest<'_>, other: &AnyRequest<'_>) {
+fn assert_same_request(one: &Request<'_>, other: &Request<'_>) {
     assert_eq!(one.kind(), other.kind());
     assert_eq!(one.body_size(0), other.body_size(0));
 }

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use dqlite_client::admin::blocking::{Admin, NodeConnection};
 use dqlite_client::{Address, Config};
-use dqlite_proto::{AnyRequest, Code, Response};
+use dqlite_proto::{Code, Request, Response};
 
 use crate::capture::{Capture, Source};
 use crate::error::{Error, Result};
@@ -55,13 +55,13 @@ impl Remote {
 
         // A leader of an earlier release lacks this request, and keeps one time for all archives.
         let place = &self.place;
-        node.request(&AnyRequest::Archive { place }, deadline)?;
+        node.request(&Request::Archive { place }, deadline)?;
         Ok((address, node))
     }
 
     fn ask<T>(
         &mut self,
-        request: &AnyRequest<'_>,
+        request: &Request<'_>,
         timeout: Duration,
         read: fn(&Response) -> Option<T>,
     ) -> Result<T> {
@@ -96,7 +96,7 @@ impl Source for Remote {
         // This request needs the rights of a capture, but pins nothing and names no archive.
         let (name, numbers) = ("", "");
         let deadline = Instant::now() + self.config.connect_timeout;
-        match node.request(&AnyRequest::Pages { name, numbers }, deadline) {
+        match node.request(&Request::Pages { name, numbers }, deadline) {
             Err(error) if error.code() == Some(Code::AUTH) => Err(failed(&error)),
             _ => Ok(()),
         }
@@ -118,7 +118,7 @@ impl Source for Remote {
             None => self.first_capture_timeout,
         };
         let (archived_ms, begun) = (archived.0, Instant::now());
-        let request = AnyRequest::Capture { archived_ms };
+        let request = Request::Capture { archived_ms };
         let capture = self.ask(&request, timeout, Capture::from_reply);
         if capture.is_err() && begun.elapsed() >= self.first_capture_timeout {
             self.first_capture_timeout =
@@ -131,7 +131,7 @@ impl Source for Remote {
         let numbers: Vec<String> = numbers.iter().map(u32::to_string).collect();
         let numbers = &numbers.join(",");
         self.ask(
-            &AnyRequest::Pages { name, numbers },
+            &Request::Pages { name, numbers },
             PAGES_TIMEOUT,
             Capture::pages_from_reply,
         )

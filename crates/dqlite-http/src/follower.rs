@@ -6,7 +6,7 @@
 use std::os::fd::BorrowedFd;
 use std::sync::{Arc, mpsc};
 
-use dqlite_proto::{AnyRequest, Response, ValueRef};
+use dqlite_proto::{Request, Response, ValueRef};
 
 use crate::caller::{Asked, Call, CallResult, Caller, Stay};
 use crate::control::{Presence, Woken};
@@ -32,7 +32,7 @@ pub trait Follower: Presence {
 
     /// Reads without waiting. If a whole PIPELINE has arrived, `accept` gets it. Anything else is
     /// left to the thread of the connection.
-    fn take_pipeline(&self, accept: &mut dyn FnMut(&AnyRequest<'_>));
+    fn take_pipeline(&self, accept: &mut dyn FnMut(&Request<'_>));
 }
 
 /// A link whose request has gone to a session.
@@ -46,7 +46,7 @@ struct Guest {
 /// Answers a PIPELINE, and those that follow it closely. Returns false if an answer is incomplete.
 pub(crate) fn answer(
     gateway: &Arc<Gateway>,
-    request: &AnyRequest<'_>,
+    request: &Request<'_>,
     follower: &Arc<dyn Follower>,
 ) -> bool {
     let call = match accept(gateway, request) {
@@ -90,7 +90,7 @@ impl Caller for Guest {
         }
         let mut next = None;
         if woken == Woken::Readable {
-            let mut take = |request: &AnyRequest<'_>| next = Some(accept(&self.gateway, request));
+            let mut take = |request: &Request<'_>| next = Some(accept(&self.gateway, request));
             self.follower.take_pipeline(&mut take);
         }
 
@@ -104,9 +104,9 @@ impl Caller for Guest {
 }
 
 /// The follower has checked the token, but may not know yet that it is revoked.
-fn accept(gateway: &Gateway, request: &AnyRequest<'_>) -> Result<Arc<Call>, Refusal> {
+fn accept(gateway: &Gateway, request: &Request<'_>) -> Result<Arc<Call>, Refusal> {
     let malformed = || Refusal::malformed(INVALID_PIPELINE);
-    let AnyRequest::Pipeline {
+    let Request::Pipeline {
         endpoint,
         database,
         token,

@@ -4,7 +4,6 @@ use std::num::NonZero;
 use std::sync::Arc;
 use std::{fmt, io, net, thread};
 
-use dqlite_proto::AnyRequest;
 use hyper::body::Incoming;
 use hyper::{Request, Response};
 use tokio::runtime::{Builder, Runtime};
@@ -67,7 +66,11 @@ impl Service {
 
     /// Answers a PIPELINE and those that follow it closely, and blocks meanwhile. Returns false if
     /// an answer is incomplete, so that the connection must be closed.
-    pub fn answer(&self, request: &AnyRequest<'_>, follower: &Arc<dyn Follower>) -> bool {
+    pub fn answer(
+        &self,
+        request: &dqlite_proto::Request<'_>,
+        follower: &Arc<dyn Follower>,
+    ) -> bool {
         follower::answer(&self.gateway, request, follower)
     }
 

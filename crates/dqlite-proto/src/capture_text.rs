@@ -15,7 +15,7 @@ use std::fmt::{self, Write as _};
 
 use bytes::Bytes;
 
-use crate::capture::{AnyItem, CaptureItem, CaptureReader, Message, Part};
+use crate::capture::{CaptureItem, CaptureReader, Message, Part};
 use crate::framing::HANDSHAKE;
 use crate::message::{FieldValue, Request};
 use crate::rows::RowsFrame;
@@ -78,20 +78,18 @@ impl Iterator for Trace {
 
 fn describe(text: &mut String, message: &Message<'_>, rows_shown: usize) -> fmt::Result {
     let ((name, schema), mut suffix) = (message.name(), "");
-    if let AnyItem::Standard(item) = &message.item {
-        match (item, message.error()) {
-            (CaptureItem::Handshake(HANDSHAKE), _) => return write!(text, "handshake version=1"),
-            (CaptureItem::Handshake(_), _) => return write!(text, "handshake version=legacy"),
-            (CaptureItem::Malformed { header, .. }, Some(error)) => {
-                let size = format!("{} bytes, schema {schema}", header.body_bytes());
-                return write!(text, "{name} malformed: {error} ({size})");
-            }
-            (CaptureItem::Stopped(error), _) => return write!(text, "stopped: {error}"),
-            (_, Some(error)) if name.is_empty() => return write!(text, "a header {error}"),
-            (_, Some(error)) => return write!(text, "{name} {error}"),
-            (CaptureItem::Request(_, Request::Promote { .. }), _) => suffix = " role=voter",
-            _ => {}
+    match (&message.item, message.error()) {
+        (CaptureItem::Handshake(HANDSHAKE), _) => return write!(text, "handshake version=1"),
+        (CaptureItem::Handshake(_), _) => return write!(text, "handshake version=legacy"),
+        (CaptureItem::Malformed { header, .. }, Some(error)) => {
+            let size = format!("{} bytes, schema {schema}", header.body_bytes());
+            return write!(text, "{name} malformed: {error} ({size})");
         }
+        (CaptureItem::Stopped(error), _) => return write!(text, "stopped: {error}"),
+        (_, Some(error)) if name.is_empty() => return write!(text, "a header {error}"),
+        (_, Some(error)) => return write!(text, "{name} {error}"),
+        (CaptureItem::Request(_, Request::Promote { .. }), _) => suffix = " role=voter",
+        _ => {}
     }
     text.push_str(&name);
     if schema != 0 {

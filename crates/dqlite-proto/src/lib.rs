@@ -129,9 +129,7 @@ pub use extensions::{
 };
 pub use framing::{Header, Limits};
 pub use membership::{File, Metadata, NodeInfo, Role};
-pub use message::{
-    AnyRequest, Request, RequestKind, Response, ResponseKind, reply_matching, response,
-};
+pub use message::{Request, RequestKind, Response, ResponseKind, reply_matching, response};
 pub use outcome::{FailureKind, Outcome, Retry};
 pub use params::{Params, ParamsRef};
 pub use result_code::Code;

@@ -25,8 +25,8 @@ use nix::sys::socket::{setsockopt, sockopt};
 
 use dqlite_proto::framing::{HANDSHAKE, HANDSHAKE_LEGACY};
 use dqlite_proto::{
-    AnyRequest, Capabilities, Code, Columns, Failure, Header, Metadata, NodeInfo, Request,
-    RequestKind, Response, Role, RowsFrame, ValueRef,
+    Capabilities, Code, Columns, Failure, Header, Metadata, NodeInfo, Request, RequestKind,
+    Response, Role, RowsFrame, ValueRef,
 };
 
 /// The features of a node that interrupts statements, and knows no extension but BATCH.
@@ -300,7 +300,7 @@ pub struct Seen {
 }
 
 type Script = dyn FnMut(&Call<'_>) -> Act + Send;
-type ExtensionScript = dyn FnMut(usize, AnyRequest<'_>) -> Act + Send;
+type ExtensionScript = dyn FnMut(usize, Request<'_>) -> Act + Send;
 
 struct Shared {
     address: String,
@@ -350,7 +350,7 @@ impl FakeServer {
 
     /// Calls `script` for each extension, with the number of the connection. Without a script, an
     /// extension closes the connection.
-    pub fn on_extension(&self, script: impl FnMut(usize, AnyRequest<'_>) -> Act + Send + 'static) {
+    pub fn on_extension(&self, script: impl FnMut(usize, Request<'_>) -> Act + Send + 'static) {
         *lock(&self.shared.extensions) = Box::new(script);
     }
 
@@ -452,21 +452,23 @@ fn converse(mut socket: &TcpStream, connection: usize, shared: &Shared) -> io::R
         let size = usize::try_from(header.body_bytes()).unwrap_or(usize::MAX);
         let mut body = vec![0; size];
         socket.read_exact(&mut body)?;
-        let request = AnyRequest::decode(header, &body).map_err(io::Error::other)?;
+        let request = Request::decode(header, &body).map_err(io::Error::other)?;
         lock(&shared.seen).push(Seen {
             connection,
             kind: request.kind(),
             sql: statement(&request).map(str::to_owned),
         });
         let address = &shared.address;
-        let act = match request.to_standard() {
-            Some(request) => lock(&shared.script)(&Call {
+        let is_standard = Capabilities::default().supports(request.kind());
+        let act = if is_standard {
+            lock(&shared.script)(&Call {
                 connection,
                 index,
                 request,
                 address,
-            }),
-            None => lock(&shared.extensions)(connection, request),
+            })
+        } else {
+            lock(&shared.extensions)(connection, request)
         };
         if !mute && let Some(end) = perform(act, socket, &mut mute, &shared.stopping)? {
             return Ok(end);
@@ -506,11 +508,11 @@ fn perform(
     Ok(None)
 }
 
-fn statement<'a>(request: &AnyRequest<'a>) -> Option<&'a str> {
+fn statement<'a>(request: &Request<'a>) -> Option<&'a str> {
     match request {
-        AnyRequest::Prepare { sql }
-        | AnyRequest::ExecSql { sql, .. }
-        | AnyRequest::QuerySql { sql, .. } => Some(sql),
+        Request::Prepare { sql } | Request::ExecSql { sql, .. } | Request::QuerySql { sql, .. } => {
+            Some(sql)
+        }
         _ => None,
     }
 }

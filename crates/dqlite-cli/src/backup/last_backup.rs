@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use dqlite_client::admin::blocking::{Admin, NodeConnection};
 use dqlite_client::{Address, Config, Result};
-use dqlite_proto::{AnyRequest, NodeInfo};
+use dqlite_proto::{NodeInfo, Request};
 
 /// The backup is complete, and does not wait long for a node that is down.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -19,7 +19,7 @@ pub(crate) fn report(config: &Config, databases: &[&str]) -> Result<()> {
         let mut node = NodeConnection::open(config, &address, deadline)?;
         databases.iter().try_for_each(|name| {
             let deadline = Instant::now() + REPORT_TIMEOUT;
-            node.request(&AnyRequest::BackedUp { name }, deadline)
+            node.request(&Request::BackedUp { name }, deadline)
                 .map(drop)
         })
     };

@@ -4,7 +4,7 @@ use std::io::Read;
 
 use dqlite_proto::outcome::{self, Effect, Outcome, RequestContext};
 use dqlite_proto::{
-    AnyRequest, Code, Failure, Params, RequestKind, Response, ValueRef, databases_reply,
+    Code, Failure, Params, Request, RequestKind, Response, ValueRef, databases_reply,
 };
 
 use crate::error::{Error, Result, reason};
@@ -117,8 +117,8 @@ impl<'a> Upload<'a> {
         self
     }
 
-    pub(super) fn request(&self) -> AnyRequest<'_> {
-        AnyRequest::Restore {
+    pub(super) fn request(&self) -> Request<'_> {
+        Request::Restore {
             name: self.name,
             replace: self.replace,
             bytes: self.bytes,

@@ -16,7 +16,7 @@ pub mod tokio;
 
 use dqlite_proto::message::RequestEffect;
 use dqlite_proto::outcome::{self, Effect, RequestContext};
-use dqlite_proto::{AnyRequest, Event, NodeInfo, Response, Session, Ticket};
+use dqlite_proto::{Event, NodeInfo, Request, Response, Session, Ticket};
 
 use crate::error::{Error, Result};
 use crate::transport::exchange::{Exchange, unexpected};
@@ -57,14 +57,14 @@ impl SingleRequest {
     /// Queues a request.
     pub(crate) fn start(
         session: &mut Session,
-        request: &AnyRequest<'_>,
+        request: &Request<'_>,
         address: &str,
     ) -> Result<Self> {
         let effect = match request.kind().effect() {
             Some(RequestEffect::Read) => Effect::Read,
             _ => Effect::Write,
         };
-        Ok(Self::queued(session.queue_any(request)?, effect, address))
+        Ok(Self::queued(session.queue(request)?, effect, address))
     }
 
     /// Queues a POSITION. The session keeps its reply.

@@ -117,7 +117,7 @@ fn greet(config: &Config, node: &Address, interrupt: Interrupt<'_>) -> Result<Li
 
 fn ask(link: &mut Link, request: &Request<'_>, interrupt: Interrupt<'_>) -> Result<()> {
     let address = link.address().to_string();
-    let mut request = SingleRequest::start(link.session_mut(), &request.to_any(), &address)?;
+    let mut request = SingleRequest::start(link.session_mut(), request, &address)?;
     nonblocking::run(link, &mut request, deadline(), interrupt).map(drop)
 }
 

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Instant;
 
 use bytes::Bytes;
-use dqlite_proto::{AnyRequest, Event, RequestKind, RowsFrame, SIZED_TEXT_CLIENT, ValueRef};
+use dqlite_proto::{Event, Request, RequestKind, RowsFrame, SIZED_TEXT_CLIENT, ValueRef};
 
 use super::TemporaryFile;
 use super::database_file::{DatabaseFileWriter, PAGE_BYTES, first_page_without_schema};
@@ -58,7 +58,7 @@ pub fn salvage(
     let unwritten = |error: io::Error| request.unwritten(error);
     let mut link = connect(config, node)?;
     let name = config.database.clone();
-    let salvage = AnyRequest::Salvage { name: &name };
+    let salvage = Request::Salvage { name: &name };
     let mut reply = SingleRequest::start(link.session_mut(), &salvage, node.as_str())?;
 
     // The size only tells the writer of a WAL, and none follows.
@@ -96,7 +96,7 @@ fn connect(config: &Config, node: &Address) -> Result<Link> {
     let mut link = leader::blocking::connect(config, node, deadline, &mut never)?;
 
     let id = SIZED_TEXT_CLIENT;
-    let greeting = AnyRequest::Client { id };
+    let greeting = Request::Client { id };
     let mut greeting = SingleRequest::start(link.session_mut(), &greeting, node.as_str())?;
     nonblocking::run(&mut link, &mut greeting, deadline, &mut never)?;
 

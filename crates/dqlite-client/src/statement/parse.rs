@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use dqlite_proto::outcome::Effect;
 use dqlite_proto::sql::{self, StatementKind};
 use dqlite_proto::wait::Wait;
-use dqlite_proto::{AnyRequest, Params, batch, fence};
+use dqlite_proto::{Params, Request, batch, fence};
 
 use crate::circuit_breaker::Fingerprint;
 use crate::error::{Error, Result};
@@ -104,15 +104,15 @@ impl<'s> Statement<'s> {
 
     /// The request that runs the statement: by its `id` if it is prepared, else by its text.
     #[inline]
-    pub fn request<'a>(&'a self, id: Option<u32>, params: &'a Params) -> AnyRequest<'a> {
+    pub fn request<'a>(&'a self, id: Option<u32>, params: &'a Params) -> Request<'a> {
         let (sql, params) = (&*self.sql, params.as_ref());
         match (self.form, id) {
-            (Form::Batch, _) => AnyRequest::Batch { statements: params },
+            (Form::Batch, _) => Request::Batch { statements: params },
             (Form::Wait(wait), _) => wait.request(),
-            (Form::Query, None) => AnyRequest::QuerySql { sql, params },
-            (Form::Query, Some(statement)) => AnyRequest::Query { statement, params },
-            (Form::Exec | Form::Empty, None) => AnyRequest::ExecSql { sql, params },
-            (Form::Exec | Form::Empty, Some(statement)) => AnyRequest::Exec { statement, params },
+            (Form::Query, None) => Request::QuerySql { sql, params },
+            (Form::Query, Some(statement)) => Request::Query { statement, params },
+            (Form::Exec | Form::Empty, None) => Request::ExecSql { sql, params },
+            (Form::Exec | Form::Empty, Some(statement)) => Request::Exec { statement, params },
         }
     }
 

@@ -9,7 +9,7 @@ use std::task::{Context, Waker};
 use dqlite_proto::encoding::WORD;
 use dqlite_proto::framing::HANDSHAKE;
 use dqlite_proto::{
-    AnyRequest, Bytes, BytesMut, Failure, Header, ResponseKind, SIZED_TEXT_CLIENT, reply_matching,
+    Bytes, BytesMut, Failure, Header, Request, ResponseKind, SIZED_TEXT_CLIENT, reply_matching,
 };
 use tokio::io::{AsyncRead as _, AsyncReadExt as _, AsyncWriteExt as _, ReadBuf};
 
@@ -35,7 +35,7 @@ impl Link {
         let input = BytesMut::new();
         let mut link = Self { transport, input };
         let id = SIZED_TEXT_CLIENT;
-        let greeting = encode(&AnyRequest::Client { id }).map_err(io::Error::other)?;
+        let greeting = encode(&Request::Client { id }).map_err(io::Error::other)?;
         link.send(&[&HANDSHAKE.to_le_bytes(), &*greeting].concat())
             .await?;
 
@@ -112,7 +112,7 @@ impl Message {
     }
 }
 
-pub(super) fn encode(request: &AnyRequest<'_>) -> Result<Vec<u8>, String> {
+pub(super) fn encode(request: &Request<'_>) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::new();
     let encoded = request.encode(0, &mut bytes);
     encoded.map_err(|violation| violation.to_string())?;

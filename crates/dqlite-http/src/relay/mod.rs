@@ -17,7 +17,7 @@ use std::time::Duration;
 use dqlite_client::internal::connect_from;
 use dqlite_proto::encoding::Reader;
 use dqlite_proto::{
-    AnyRequest, Columns, Params, RequestKind, Response, ResponseKind, RowsFrame, ValueRef,
+    Columns, Params, Request, RequestKind, Response, ResponseKind, RowsFrame, ValueRef,
 };
 use dqlite_tls::stream;
 use hyper::StatusCode;
@@ -327,7 +327,7 @@ fn encode_request(call: &Call, body: &[u8], drops_keep_rows: bool) -> Result<Vec
         endpoint |= DROPS_KEEP_ROWS;
     }
 
-    let request = AnyRequest::Pipeline {
+    let request = Request::Pipeline {
         endpoint,
         database: &call.client.key.database,
         token: &call.client.key.token,

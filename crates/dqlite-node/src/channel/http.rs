@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use dqlite_http::Control;
-use dqlite_proto::{AnyRequest, RequestKind};
+use dqlite_proto::{Request, RequestKind};
 
 use super::cancellation::LOOK_INTERVAL;
 use super::line::Line;
@@ -60,7 +60,7 @@ impl Channel {
 
     /// Reads without waiting. If a valid PIPELINE comes next and is complete, `accept` gets it.
     /// [`Self::receive`] finds anything else, also the end of the connection.
-    pub(crate) fn take_pipeline(&self, accept: &mut dyn FnMut(&AnyRequest<'_>)) {
+    pub(crate) fn take_pipeline(&self, accept: &mut dyn FnMut(&Request<'_>)) {
         let mut state = self.state.lock();
         if state.settings.is_draining() || state.is_ordered_to_end() {
             return;
@@ -76,7 +76,7 @@ impl Channel {
         };
         if RequestKind(header.kind) == RequestKind::PIPELINE
             && header.schema == 0
-            && let Ok(request) = AnyRequest::decode(header, body)
+            && let Ok(request) = Request::decode(header, body)
         {
             accept(&request);
             state.input.skip(header);

@@ -14,7 +14,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dqlite_proto::{AnyRequest, Capabilities, NodeInfo, Request, Response, Role};
+use dqlite_proto::{Capabilities, NodeInfo, Request, Response, Role};
 use dqlite_raft::boot_time;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -152,7 +152,7 @@ async fn ask(
     } else {
         LIMIT
     };
-    let request = AnyRequest::Position {
+    let request = Request::Position {
         index: 0,
         max_age_ms: millis(max_age),
         timeout_ms: millis(limit),

@@ -6,8 +6,8 @@ use std::time::Duration;
 use dqlite_client::answered_in_tls;
 use dqlite_client::internal::connect_from;
 use dqlite_proto::{
-    AnyRequest, Code, Event, Failure, Limits, LogPosition, Metadata, NodeInfo, ProtocolError,
-    Request, RequestKind, Response, Session, Violation, status_reply,
+    Code, Event, Failure, Limits, LogPosition, Metadata, NodeInfo, ProtocolError, Request,
+    RequestKind, Response, Session, Violation, status_reply,
 };
 use dqlite_tls::{Facts, Tls, TlsError};
 use serde_json::Value;
@@ -134,10 +134,10 @@ impl PeerClient {
     /// Sends a POSITION and waits for the reply.
     pub(crate) async fn position(
         &mut self,
-        request: &AnyRequest<'_>,
+        request: &Request<'_>,
         limit: Duration,
     ) -> Result<LogPosition, PeerError> {
-        self.session.queue_any(request)?;
+        self.session.queue(request)?;
         self.reply_within(limit).await?;
         let position = self.session.last_position();
         position.ok_or_else(|| io::Error::from(io::ErrorKind::InvalidData).into())
@@ -215,13 +215,13 @@ impl PeerClient {
     /// that the node does not support.
     pub(crate) async fn call_if_supported(
         &mut self,
-        request: &AnyRequest<'_>,
+        request: &Request<'_>,
         extra_time: Duration,
     ) -> Result<Option<Response>, PeerError> {
         if !self.supports(request.kind()).await? {
             return Ok(None);
         }
-        self.session.queue_any(request)?;
+        self.session.queue(request)?;
         self.reply_within(self.limit + extra_time).await.map(Some)
     }
 
@@ -232,7 +232,7 @@ impl PeerClient {
         commit_timeout: Duration,
     ) -> Result<Option<Value>, PeerError> {
         let commit_timeout_ms = milliseconds(commit_timeout);
-        let request = AnyRequest::Status { commit_timeout_ms };
+        let request = Request::Status { commit_timeout_ms };
         let Some(reply) = self.call_if_supported(&request, commit_timeout).await? else {
             return Ok(None);
         };

@@ -9,8 +9,7 @@ use dqlite_proto::activity::SessionInfo;
 use dqlite_proto::framing::{HANDSHAKE_LEGACY, Limits};
 use dqlite_proto::message::RequestError;
 use dqlite_proto::{
-    AnyRequest, Capabilities, Code, Failure, Metadata, NodeInfo, RequestKind, Response, Role,
-    activity,
+    Capabilities, Code, Failure, Metadata, NodeInfo, Request, RequestKind, Response, Role, activity,
 };
 use dqlite_store::Connection;
 use dqlite_tls::{Holder, Peer, Revocations as _};
@@ -21,7 +20,7 @@ use super::{
 };
 use crate::archive;
 use crate::archive::page_source::PageSource;
-use crate::channel::{Channel, Closed, Request};
+use crate::channel::{self, Channel, Closed};
 use crate::peer::affiliation::Standing;
 use crate::replica::Replica;
 use crate::session::failures::{failure, malformed};
@@ -100,7 +99,7 @@ impl<'a> Client<'a> {
         self.channel.reply(&Response::Failure(failure));
     }
 
-    pub(super) fn answer(&self, request: &Request) -> Result<(), Closed> {
+    pub(super) fn answer(&self, request: &channel::Request) -> Result<(), Closed> {
         let decoded = match self.check(request) {
             Ok(decoded) => decoded,
             Err((reason, why)) => {
@@ -152,13 +151,13 @@ impl<'a> Client<'a> {
 
     /// Returns true if the request reads or replaces data without an open database. The client is
     /// then a session until it disconnects, so that an operator also finds it between its requests.
-    fn list_copying(&self, request: &AnyRequest<'_>) -> bool {
+    fn list_copying(&self, request: &Request<'_>) -> bool {
         let (database, work) = match *request {
-            AnyRequest::Dump { name } => (name, "DUMP"),
-            AnyRequest::Salvage { name } => (name, "SALVAGE"),
-            AnyRequest::CopyDatabase { source, .. } => (source, "COPY_DATABASE"),
-            AnyRequest::Restore { name, .. } => (name, "RESTORE"),
-            AnyRequest::Capture { .. } | AnyRequest::Pages { .. } => (ALL_DATABASES, "CAPTURE"),
+            Request::Dump { name } => (name, "DUMP"),
+            Request::Salvage { name } => (name, "SALVAGE"),
+            Request::CopyDatabase { source, .. } => (source, "COPY_DATABASE"),
+            Request::Restore { name, .. } => (name, "RESTORE"),
+            Request::Capture { .. } | Request::Pages { .. } => (ALL_DATABASES, "CAPTURE"),
             _ => return false,
         };
         let Some(replica) = self.shared.replica() else {
@@ -181,26 +180,26 @@ impl<'a> Client<'a> {
     }
 
     /// Answers a request that the client may send.
-    fn run(&self, decoded: AnyRequest<'_>) -> Result<(), Closed> {
+    fn run(&self, decoded: Request<'_>) -> Result<(), Closed> {
         let sessions = &self.shared.state.sessions;
         let response = match (decoded, self.shared.replica()) {
-            (AnyRequest::Client { id }, _) => return self.welcome(id),
-            (AnyRequest::Interrupt, _) => Response::Empty,
-            (AnyRequest::Leader, replica) => self.leader(replica.as_deref()),
-            (AnyRequest::Cluster { format }, _) => self.members(format),
-            (AnyRequest::Status { commit_timeout_ms }, replica) => {
+            (Request::Client { id }, _) => return self.welcome(id),
+            (Request::Interrupt, _) => Response::Empty,
+            (Request::Leader, replica) => self.leader(replica.as_deref()),
+            (Request::Cluster { format }, _) => self.members(format),
+            (Request::Status { commit_timeout_ms }, replica) => {
                 let permission = &self.permission;
                 let commit_timeout = Duration::from_millis(commit_timeout_ms);
                 status_request::answer(self.shared, replica.as_deref(), commit_timeout, permission)
             }
-            (AnyRequest::Sessions, _) => activity::encode(&sessions.list()),
-            (AnyRequest::Statements, _) => activity::encode(&sessions.statements.list()),
-            (AnyRequest::EndSession { id, kill }, _) => self.end_session(id, kill != 0),
-            (request @ AnyRequest::Pipeline { .. }, _) => {
+            (Request::Sessions, _) => activity::encode(&sessions.list()),
+            (Request::Statements, _) => activity::encode(&sessions.statements.list()),
+            (Request::EndSession { id, kill }, _) => self.end_session(id, kill != 0),
+            (request @ Request::Pipeline { .. }, _) => {
                 return http::answer(self.shared, &self.channel, &request);
             }
             (_, None) => Response::Failure(no_cluster()),
-            (AnyRequest::Dump { name }, Some(replica)) => {
+            (Request::Dump { name }, Some(replica)) => {
                 return dump::send(
                     &self.channel,
                     &replica,
@@ -208,39 +207,39 @@ impl<'a> Client<'a> {
                     self.shared.sessions.max_reply_bytes,
                 );
             }
-            (AnyRequest::Salvage { name }, Some(replica)) => {
+            (Request::Salvage { name }, Some(replica)) => {
                 return dump::salvage(&self.channel, &replica, name);
             }
-            (AnyRequest::Databases, Some(replica)) => databases::list(&replica, &self.permission),
+            (Request::Databases, Some(replica)) => databases::list(&replica, &self.permission),
             (
-                request @ (AnyRequest::DropDatabase { .. }
-                | AnyRequest::CopyDatabase { .. }
-                | AnyRequest::Restore { .. }),
+                request @ (Request::DropDatabase { .. }
+                | Request::CopyDatabase { .. }
+                | Request::Restore { .. }),
                 Some(replica),
             ) => databases::change(self.shared, &self.channel, &replica, &request)?,
-            (AnyRequest::Capture { archived_ms }, Some(replica)) => {
+            (Request::Capture { archived_ms }, Some(replica)) => {
                 capture::capture(&mut self.page_source(replica), archived_ms)
             }
-            (AnyRequest::Archive { place }, Some(replica)) => {
+            (Request::Archive { place }, Some(replica)) => {
                 let is_limited = !self.permission.administers();
                 self.page_source(replica).name_archive(place, is_limited);
                 Response::Empty
             }
-            (AnyRequest::Pages { name, numbers }, Some(replica)) => {
+            (Request::Pages { name, numbers }, Some(replica)) => {
                 capture::pages(&mut self.page_source(replica), name, numbers)
             }
-            (AnyRequest::Revoke { name, undo }, Some(replica)) => {
+            (Request::Revoke { name, undo }, Some(replica)) => {
                 let caller = self.certificate.as_ref().map(|it| &it.facts);
                 match revoke::run(self.shared, &replica, caller, name, undo == 0) {
                     Ok(()) => Response::Empty,
                     Err(why) => Response::Failure(why),
                 }
             }
-            (AnyRequest::ForgetArchive, Some(replica)) => match archive::record::forget(&replica) {
+            (Request::ForgetArchive, Some(replica)) => match archive::record::forget(&replica) {
                 Ok(()) => Response::Empty,
                 Err(why) => Response::Failure(why),
             },
-            (AnyRequest::ClaimArchive, Some(replica)) => archive::record::claim(&replica)
+            (Request::ClaimArchive, Some(replica)) => archive::record::claim(&replica)
                 .map_or_else(Response::Failure, |()| Response::Empty),
             (request, Some(replica)) => self.administrate(&request, &replica),
         };
@@ -248,7 +247,10 @@ impl<'a> Client<'a> {
         Ok(())
     }
 
-    fn check<'r>(&self, request: &'r Request) -> Result<AnyRequest<'r>, (RefusalReason, Failure)> {
+    fn check<'r>(
+        &self,
+        request: &'r channel::Request,
+    ) -> Result<Request<'r>, (RefusalReason, Failure)> {
         let kind = request.kind();
         let invalid = |what: &str| (RefusalReason::Malformed, failure(Code::DQLITE_PARSE, what));
         let denied = |why| (RefusalReason::Denied, why);
@@ -258,9 +260,9 @@ impl<'a> Client<'a> {
             _ if request.schema != 0 => return Err(invalid("unrecognized schema version")),
             _ => self.permission.check_kind(kind).map_err(denied)?,
         }
-        match AnyRequest::decode(request.header(), &request.body) {
-            Ok(AnyRequest::Describe { format: 1.. }) => Err(invalid("unrecognized format version")),
-            Ok(AnyRequest::Cluster { format: 2.. }) => Err(invalid("unrecognized cluster format")),
+        match Request::decode(request.header(), &request.body) {
+            Ok(Request::Describe { format: 1.. }) => Err(invalid("unrecognized format version")),
+            Ok(Request::Cluster { format: 2.. }) => Err(invalid("unrecognized cluster format")),
             Ok(decoded) => (self.permission.check_databases(&decoded))
                 .map(|()| decoded)
                 .map_err(denied),
@@ -335,29 +337,29 @@ impl<'a> Client<'a> {
         Response::Servers(members)
     }
 
-    fn administrate(&self, request: &AnyRequest<'_>, replica: &Replica) -> Response {
+    fn administrate(&self, request: &Request<'_>, replica: &Replica) -> Response {
         use dqlite_raft::{Change, Peer};
         let assign = |id, role| Change::Assign(id, crate::storage::raft_log::raft_role(role));
         let change = match *request {
-            AnyRequest::Weight { weight } => {
+            Request::Weight { weight } => {
                 replica.weight.store(weight, Ordering::Relaxed);
                 return Response::Empty;
             }
-            AnyRequest::BackedUp { name } => {
+            Request::BackedUp { name } => {
                 if replica.store.stored_state(name).is_some() {
                     let now = crate::time::unix_ms() / 1000;
                     replica.backups.record(name, now);
                 }
                 return Response::Empty;
             }
-            AnyRequest::Add { id, address } => Change::Add(Peer {
+            Request::Add { id, address } => Change::Add(Peer {
                 id,
                 address: address.to_owned(),
             }),
-            AnyRequest::Assign { id, role } => assign(id, role),
-            AnyRequest::Promote { id } => assign(id, Role::Voter),
-            AnyRequest::Remove { id } => Change::Remove(id),
-            AnyRequest::Transfer { id } => Change::Transfer(id),
+            Request::Assign { id, role } => assign(id, role),
+            Request::Promote { id } => assign(id, Role::Voter),
+            Request::Remove { id } => Change::Remove(id),
+            Request::Transfer { id } => Change::Transfer(id),
             _ => {
                 let (failure_domain, weight) = (
                     replica.failure_domain,

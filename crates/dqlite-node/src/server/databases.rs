@@ -1,12 +1,12 @@
 //! Answers the requests that list, drop, copy and restore whole databases.
 
 use dqlite_proto::database_name::check_database;
-use dqlite_proto::{AnyRequest, Code, Failure, Response, ValueRef, Violation, databases_reply};
+use dqlite_proto::{Code, Failure, Request, Response, ValueRef, Violation, databases_reply};
 use dqlite_store::{DiskClaim, Error, IfExists, PAGE_BYTES, TargetDatabase, Transfer, Upload};
 
 use super::Shared;
 use super::permission::Permission;
-use crate::channel::{Channel, ClientState, Closed, Request};
+use crate::channel::{self, Channel, ClientState, Closed};
 use crate::peer::cluster_id::INTERNAL_DATABASE;
 use crate::replica::Replica;
 use crate::session::failures::{
@@ -48,7 +48,7 @@ pub(super) fn change(
     shared: &Shared,
     channel: &Channel,
     replica: &Replica,
-    request: &AnyRequest<'_>,
+    request: &Request<'_>,
 ) -> Result<Response, Closed> {
     let leader = Leader {
         shared,
@@ -64,13 +64,13 @@ pub(super) fn change(
     };
 
     let result = match *request {
-        AnyRequest::DropDatabase { name } => leader.drop_database(name),
-        AnyRequest::CopyDatabase {
+        Request::DropDatabase { name } => leader.drop_database(name),
+        Request::CopyDatabase {
             source,
             name,
             replace,
         } => leader.copy(source, name, if_exists(replace)),
-        AnyRequest::Restore {
+        Request::Restore {
             name,
             replace,
             bytes,
@@ -145,7 +145,7 @@ impl Leader<'_> {
         let mut allocation = self.allocate_disk_space(bytes)?;
         let transfer = self.choose_transfer(bytes)?;
         let mut upload = Upload::begin(target, bytes, existing, transfer)?;
-        let (mut request, mut checksum) = (Request::default(), crc32fast::Hasher::new());
+        let (mut request, mut checksum) = (channel::Request::default(), crc32fast::Hasher::new());
         let limit = self.shared.max_request_bytes - 2 * PAGE_BYTES;
         while !upload.is_complete() {
             self.channel.reply(&wants(limit.min(MAX_REQUEST_BYTES)));
@@ -177,15 +177,15 @@ impl Leader<'_> {
 
     /// Tells the client that the database is locked, until it has saved the content.
     fn wait_until_saved(&self) -> Result<(), Stop> {
-        let mut request = Request::default();
+        let mut request = channel::Request::default();
         loop {
             self.channel.reply(&LOCKED);
             let received = self.channel.receive(&mut request, ClientState::Transaction);
             received.or(Err(Stop::Closed))?;
 
-            match AnyRequest::decode(request.header(), &request.body) {
-                Ok(AnyRequest::Restore { replace, .. }) if replace == REPLACE_AFTER_SAVING => {}
-                Ok(AnyRequest::Restore { replace: 1, .. }) => return Ok(()),
+            match Request::decode(request.header(), &request.body) {
+                Ok(Request::Restore { replace, .. }) if replace == REPLACE_AFTER_SAVING => {}
+                Ok(Request::Restore { replace: 1, .. }) => return Ok(()),
                 _ => return Err(refused("the restore has ended without a change").into()),
             }
         }
@@ -257,10 +257,10 @@ const fn wants(bytes: usize) -> Response {
 }
 
 /// The pages and the checksum in a later request of a RESTORE.
-fn pages_of(request: &Request) -> Result<(&[u8], u64), Failure> {
-    if let Ok(AnyRequest::Restore {
+fn pages_of(request: &channel::Request) -> Result<(&[u8], u64), Failure> {
+    if let Ok(Request::Restore {
         checksum, pages, ..
-    }) = AnyRequest::decode(request.header(), &request.body)
+    }) = Request::decode(request.header(), &request.body)
         && let Some(ValueRef::Blob(pages)) = pages.values().next()
     {
         return Ok((pages, checksum));

@@ -1,6 +1,6 @@
 //! Decides which requests a client may send. PURE.
 
-use dqlite_proto::{AnyRequest, Code, Failure, RequestKind};
+use dqlite_proto::{Code, Failure, Request, RequestKind};
 use dqlite_store::Access;
 use dqlite_tls::Rights;
 
@@ -87,15 +87,15 @@ impl Permission {
     }
 
     /// Judges the databases that a request names.
-    pub(super) fn check_databases(&self, request: &AnyRequest<'_>) -> Result<(), Failure> {
+    pub(super) fn check_databases(&self, request: &Request<'_>) -> Result<(), Failure> {
         match *request {
-            AnyRequest::Dump { name }
-            | AnyRequest::Salvage { name }
-            | AnyRequest::BackedUp { name } => self.check_read(name),
-            AnyRequest::DropDatabase { name } | AnyRequest::Restore { name, .. } => {
+            Request::Dump { name } | Request::Salvage { name } | Request::BackedUp { name } => {
+                self.check_read(name)
+            }
+            Request::DropDatabase { name } | Request::Restore { name, .. } => {
                 self.check_write(name)
             }
-            AnyRequest::CopyDatabase { source, name, .. } => {
+            Request::CopyDatabase { source, name, .. } => {
                 self.check_read(source).and(self.check_write(name))
             }
             _ => Ok(()),
@@ -246,12 +246,12 @@ mod tests {
 
     #[test]
     fn whole_databases_need_the_right_to_each_name() {
-        let copy = |source, name| AnyRequest::CopyDatabase {
+        let copy = |source, name| Request::CopyDatabase {
             source,
             name,
             replace: 1,
         };
-        let restore = |name| AnyRequest::Restore {
+        let restore = |name| Request::Restore {
             name,
             replace: 1,
             bytes: 4096,
@@ -259,13 +259,13 @@ mod tests {
             pages: dqlite_proto::ParamsRef::NONE,
         };
         for (request, by_reader, by_writer) in [
-            (AnyRequest::Dump { name: "a" }, true, true),
-            (AnyRequest::Dump { name: "A" }, false, false),
-            (AnyRequest::Salvage { name: "a" }, true, true),
-            (AnyRequest::Salvage { name: "c" }, false, false),
-            (AnyRequest::BackedUp { name: "c" }, false, false),
-            (AnyRequest::DropDatabase { name: "a" }, false, true),
-            (AnyRequest::DropDatabase { name: "c" }, false, false),
+            (Request::Dump { name: "a" }, true, true),
+            (Request::Dump { name: "A" }, false, false),
+            (Request::Salvage { name: "a" }, true, true),
+            (Request::Salvage { name: "c" }, false, false),
+            (Request::BackedUp { name: "c" }, false, false),
+            (Request::DropDatabase { name: "a" }, false, true),
+            (Request::DropDatabase { name: "c" }, false, false),
             (copy("a", "b"), false, true),
             (copy("c", "b"), false, false),
             (copy("a", "c"), false, false),

@@ -6,7 +6,7 @@
 
 use dqlite_proto::fresh::{Digest, DigestKey, Moved, Step, evidence_reply};
 use dqlite_proto::sql::StatementKind;
-use dqlite_proto::{AnyRequest, Code, Failure, RequestKind, Response, TransactionStatus};
+use dqlite_proto::{Code, Failure, Request, RequestKind, Response, TransactionStatus};
 use dqlite_store::Inputs;
 
 use super::Session;
@@ -14,11 +14,14 @@ use super::evidence::{Evidence, ReadPages};
 use super::execute::Output;
 use super::failures::{self, failure, refused};
 use super::verbs::kind;
-use crate::channel::Request;
+use crate::channel;
 
 // The near node.
 impl Session<'_> {
-    pub(super) fn dispatch_keeping_inputs(&mut self, request: &Request) -> Result<(), Failure> {
+    pub(super) fn dispatch_keeping_inputs(
+        &mut self,
+        request: &channel::Request,
+    ) -> Result<(), Failure> {
         if !self.executor.has_near_transaction() {
             self.near_inputs = Inputs::default();
             return self.dispatch(request);
@@ -41,7 +44,7 @@ impl Session<'_> {
 
 // The leader.
 impl Session<'_> {
-    pub(super) fn repeat(&mut self, request: &Request) -> Result<(), Failure> {
+    pub(super) fn repeat(&mut self, request: &channel::Request) -> Result<(), Failure> {
         self.refuse_if_local()?;
 
         match self.run_steps(request) {
@@ -52,9 +55,9 @@ impl Session<'_> {
         self.reply(&Response::Empty)
     }
 
-    fn run_steps(&mut self, request: &Request) -> Result<(), Failure> {
+    fn run_steps(&mut self, request: &channel::Request) -> Result<(), Failure> {
         let malformed = || refused("the request is malformed");
-        let decoded = AnyRequest::decode(request.header(), &request.body);
+        let decoded = Request::decode(request.header(), &request.body);
         let moved = decoded
             .ok()
             .and_then(|it| Moved::of(&it))

@@ -1,21 +1,21 @@
 //! Answers the requests by which a connection follows the leader: RESUME and OUTCOME.
 
 use dqlite_proto::session_state::{ABSENT, COMMITTED, Counters, ENDS_SET_UP, Question, UNKNOWN};
-use dqlite_proto::{AnyRequest, Code, Failure};
+use dqlite_proto::{Code, Failure, Request};
 
 use super::Session;
 use super::failures::{failure, of_sqlite, refused};
-use crate::channel::Request;
+use crate::channel;
 use crate::replica::outcomes::Fate;
 use crate::status::counters::add;
 
 impl Session<'_> {
-    pub(super) fn resume(&self, request: &Request) -> Result<(), Failure> {
+    pub(super) fn resume(&self, request: &channel::Request) -> Result<(), Failure> {
         self.refuse_if_local()?;
-        let decoded = AnyRequest::decode(request.header(), &request.body);
+        let decoded = Request::decode(request.header(), &request.body);
 
         match decoded {
-            Ok(AnyRequest::Resume {
+            Ok(Request::Resume {
                 present,
                 last_insert_id,
                 changes,

@@ -1,11 +1,9 @@
 //! The name and the fields of a captured message. The text of a capture and Python's `dqlite.wire`
 //! both show these. The fields of requests come from the table of messages.
 
-use super::AnyItem::{self, Extension, Standard};
 use super::CaptureItem;
 use crate::function::{Call, Method};
-use crate::message::{AnyRequest, FieldValue, Response, ResponseKind};
-use crate::session_state::SessionState;
+use crate::message::{FieldValue, Request, Response, ResponseKind};
 use crate::{Code, File, NodeInfo, RowsFrame};
 
 /// One item of a capture.
@@ -13,11 +11,7 @@ use crate::{Code, File, NodeInfo, RowsFrame};
 pub struct Message<'a> {
     /// The offset in the capture, in bytes.
     pub at: usize,
-    pub(crate) item: AnyItem<'a>,
-    /// The message if it is a CALL, which `item` reports as malformed.
-    pub(crate) call: Option<Call>,
-    /// The same for a `SESSION_STATE`.
-    pub(crate) state: Option<SessionState>,
+    pub(crate) item: CaptureItem<'a>,
 }
 
 /// The value of a field of any message.
@@ -51,29 +45,26 @@ impl Message<'_> {
     /// The name and the schema. The name is empty if the header is incomplete or invalid.
     pub fn name(&self) -> (String, u8) {
         match &self.item {
-            Standard(CaptureItem::Handshake(_)) => ("HANDSHAKE".to_owned(), 0),
-            Standard(CaptureItem::Request(header, it)) => (it.kind().to_string(), header.schema),
-            Standard(CaptureItem::Reply(header, it)) => (it.kind().to_string(), header.schema),
-            Standard(CaptureItem::Malformed { name, header, .. }) => (name.clone(), header.schema),
-            Standard(CaptureItem::Cut { message, .. }) => message.clone().unwrap_or_default(),
-            Standard(CaptureItem::Stopped(_)) => (String::new(), 0),
-            Extension(header, it) => (it.kind().to_string(), header.schema),
-            AnyItem::LogPosition(_) => (ResponseKind::LOG_POSITION.to_string(), 0),
+            CaptureItem::Handshake(_) => ("HANDSHAKE".to_owned(), 0),
+            CaptureItem::Request(header, it) => (it.kind().to_string(), header.schema),
+            CaptureItem::Reply(header, it) => (it.kind().to_string(), header.schema),
+            CaptureItem::LogPosition(_) => (ResponseKind::LOG_POSITION.to_string(), 0),
+            CaptureItem::Call(_) => (ResponseKind::CALL.to_string(), 0),
+            CaptureItem::SessionState(_) => (ResponseKind::SESSION_STATE.to_string(), 0),
+            CaptureItem::Malformed { name, header, .. } => (name.clone(), header.schema),
+            CaptureItem::Cut { message, .. } => message.clone().unwrap_or_default(),
+            CaptureItem::Stopped(_) => (String::new(), 0),
         }
     }
 
     /// The reason why the message cannot be decoded.
     pub fn error(&self) -> Option<String> {
         Some(match &self.item {
-            Standard(CaptureItem::Malformed { error, .. })
-                if self.call.is_none() && self.state.is_none() =>
-            {
-                error.clone()
-            }
-            Standard(CaptureItem::Cut { bytes, whole, .. }) => {
+            CaptureItem::Malformed { error, .. } => error.clone(),
+            CaptureItem::Cut { bytes, whole, .. } => {
                 format!("cut off: {bytes} of {whole} bytes")
             }
-            Standard(CaptureItem::Stopped(error)) => error.to_string(),
+            CaptureItem::Stopped(error) => error.to_string(),
             _ => return None,
         })
     }
@@ -81,20 +72,20 @@ impl Message<'_> {
     /// The fields in order, with their names; none after an [`error`](Self::error).
     pub fn fields(&self) -> Fields<'_> {
         match &self.item {
-            Standard(CaptureItem::Handshake(version)) => vec![number("version", *version)],
-            Standard(CaptureItem::Request(_, request)) => of_request(&request.to_any()),
-            Standard(CaptureItem::Reply(_, response)) => of_reply(response),
-            Standard(_) if let Some(state) = &self.state => {
-                state.fields().map(|(name, n)| number(name, n)).into()
+            CaptureItem::Handshake(version) => vec![number("version", *version)],
+            CaptureItem::Request(_, request) => of_request(request),
+            CaptureItem::Reply(_, response) => of_reply(response),
+            CaptureItem::LogPosition(it) => it.fields().map(|(name, n)| number(name, n)).into(),
+            CaptureItem::Call(call) => of_call(call),
+            CaptureItem::SessionState(it) => it.fields().map(|(name, n)| number(name, n)).into(),
+            CaptureItem::Malformed { .. } | CaptureItem::Cut { .. } | CaptureItem::Stopped(_) => {
+                Vec::new()
             }
-            Standard(_) => self.call.as_ref().map_or_default(of_call),
-            Extension(_, request) => of_request(request),
-            AnyItem::LogPosition(it) => it.fields().map(|(name, n)| number(name, n)).into(),
         }
     }
 }
 
-fn of_request<'a>(request: &AnyRequest<'a>) -> Fields<'a> {
+fn of_request<'a>(request: &Request<'a>) -> Fields<'a> {
     let part = |is_default| {
         if is_default {
             Part::Default

@@ -14,11 +14,10 @@ use crate::encoding::WORD;
 use crate::error::ProtocolError;
 use crate::framing::{FrameError, HANDSHAKE, HANDSHAKE_LEGACY, Header, Limits};
 use crate::function::Call;
-use crate::message::{AnyRequest, DecodeContext, Request, RequestKind, Response, ResponseKind};
+use crate::message::{DecodeContext, Request, RequestKind, Response, ResponseKind};
 use crate::rows::Columns;
 use crate::session_state::SessionState;
 
-#[doc(hidden)]
 pub use message::{Message, Part};
 
 /// The direction of a capture.
@@ -41,14 +40,20 @@ impl Direction {
 }
 
 /// One item of a capture.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum CaptureItem<'a> {
+#[derive(Debug)]
+pub(crate) enum CaptureItem<'a> {
     /// The first word of a client: the protocol version.
     Handshake(u64),
     /// A request.
     Request(Header, Request<'a>),
     /// A reply. Its rows are not checked yet.
     Reply(Header, Response),
+    /// The reply to POSITION.
+    LogPosition(LogPosition),
+    /// A call of a function in the client.
+    Call(Call),
+    /// The state of a session.
+    SessionState(SessionState),
     /// A complete message that is malformed.
     Malformed {
         /// Its name, or its number if it has none.
@@ -71,17 +76,6 @@ pub enum CaptureItem<'a> {
     Stopped(FrameError),
 }
 
-/// An item of a capture, or an extension that only our nodes know.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum AnyItem<'a> {
-    /// An item of the standard protocol, or a malformed one.
-    Standard(CaptureItem<'a>),
-    /// A request that is an extension.
-    Extension(Header, AnyRequest<'a>),
-    /// The reply to POSITION.
-    LogPosition(LogPosition),
-}
-
 /// A position in a capture.
 #[derive(Clone, Debug)]
 pub struct CaptureReader {
@@ -100,66 +94,13 @@ impl CaptureReader {
         }
     }
 
-    /// Returns the next item and its offset; `None` at the end. `capture` must be the same in each
-    /// call. Extensions count as malformed.
-    pub fn next<'a>(&mut self, capture: &'a Bytes) -> Option<(usize, CaptureItem<'a>)> {
+    /// Returns the next message; `None` at the end. `capture` must be the same in each call.
+    pub fn next_message<'a>(&mut self, capture: &'a Bytes) -> Option<Message<'a>> {
         let at = self.at;
         let rest = capture.get(at..).filter(|rest| !rest.is_empty())?;
-        let (bytes, found) = self.found(capture, rest);
+        let (bytes, item) = self.found(capture, rest);
         self.at = at.saturating_add(bytes);
-        Some((at, found))
-    }
-
-    /// Like [`next`](Self::next), but decodes extensions.
-    pub fn next_any<'a>(&mut self, capture: &'a Bytes) -> Option<(usize, AnyItem<'a>)> {
-        let (at, item) = self.next(capture)?;
-        let CaptureItem::Malformed { header, .. } = item else {
-            return Some((at, AnyItem::Standard(item)));
-        };
-        let body = capture.get(at.saturating_add(WORD)..self.at)?;
-        let extension = match self.direction {
-            Direction::Requests => AnyRequest::decode(header, body)
-                .ok()
-                .map(|request| AnyItem::Extension(header, request)),
-            Direction::Replies => LogPosition::decode(header, body)
-                .ok()
-                .map(AnyItem::LogPosition),
-        };
-        Some((at, extension.unwrap_or(AnyItem::Standard(item))))
-    }
-
-    /// Like [`next_any`](Self::next_any), but describes all kinds of messages in one way.
-    #[doc(hidden)]
-    pub fn next_message<'a>(&mut self, capture: &'a Bytes) -> Option<Message<'a>> {
-        let (at, item) = self.next_any(capture)?;
-        let call = self.call(capture, at);
-        let state = self.session_state(capture, at);
-        Some(Message {
-            at,
-            item,
-            call,
-            state,
-        })
-    }
-
-    /// Returns the item that was just read from the offset `at`, if it is a CALL. Programs match
-    /// [`AnyItem`] exhaustively, so there a CALL counts as malformed.
-    pub fn call(&self, capture: &Bytes, at: usize) -> Option<Call> {
-        let (header, body) = capture.get(at..self.at)?.split_first_chunk()?;
-        let header = Header::decode(*header);
-        let is_call = self.direction == Direction::Replies
-            && (ResponseKind(header.kind), header.schema) == (ResponseKind::CALL, 0)
-            && u64::try_from(body.len()) == Ok(header.body_bytes());
-        Call::decode(&capture.slice_ref(is_call.then_some(body)?)).ok()
-    }
-
-    /// The same for a `SESSION_STATE`.
-    fn session_state(&self, capture: &Bytes, at: usize) -> Option<SessionState> {
-        let (header, body) = capture.get(at..self.at)?.split_first_chunk()?;
-        let header = Header::decode(*header);
-        let is_whole = u64::try_from(body.len()) == Ok(header.body_bytes());
-        let state = SessionState::decode(header, body).ok();
-        state.filter(|_| self.direction == Direction::Replies && is_whole)
+        Some(Message { at, item })
     }
 
     /// Returns the first item of `rest` and its length.
@@ -202,7 +143,6 @@ impl CaptureReader {
                 .map_err(|error| error.to_string()),
             Direction::Replies => self
                 .reply(header, &capture.slice_ref(body))
-                .map(|response| CaptureItem::Reply(header, response))
                 .map_err(|error| match error {
                     ProtocolError::Malformed { error, .. } => error.to_string(),
                     error => error.to_string(),
@@ -216,11 +156,27 @@ impl CaptureReader {
         (whole, found)
     }
 
-    fn reply(&mut self, header: Header, body: &Bytes) -> Result<Response, ProtocolError> {
-        if ResponseKind(header.kind) == ResponseKind::LOG_POSITION {
-            // This error says more than "unknown type".
-            LogPosition::decode(header, body)?;
+    fn reply(
+        &mut self,
+        header: Header,
+        body: &Bytes,
+    ) -> Result<CaptureItem<'static>, ProtocolError> {
+        match ResponseKind(header.kind) {
+            ResponseKind::LOG_POSITION => {
+                LogPosition::decode(header, body).map(CaptureItem::LogPosition)
+            }
+            ResponseKind::SESSION_STATE => {
+                SessionState::decode(header, body).map(CaptureItem::SessionState)
+            }
+            kind @ ResponseKind::CALL if header.schema == 0 => match Call::decode(body) {
+                Ok(call) => Ok(CaptureItem::Call(call)),
+                Err(error) => Err(ProtocolError::Malformed { kind, error }),
+            },
+            _ => Ok(CaptureItem::Reply(header, self.response(header, body)?)),
         }
+    }
+
+    fn response(&mut self, header: Header, body: &Bytes) -> Result<Response, ProtocolError> {
         let limits = Limits {
             reply_bytes_max: usize::MAX,
             dump_bytes_max: usize::MAX,

@@ -53,7 +53,7 @@ use siphasher::sip::SipHasher13;
 
 use crate::error::{Failure, Violation};
 use crate::membership::File;
-use crate::message::{AnyRequest, Response};
+use crate::message::{Request, Response};
 use crate::outcome::FailureKind;
 use crate::params::{Params, ParamsRef};
 use crate::result_code::Code;
@@ -155,9 +155,9 @@ pub struct Moved<'a> {
 
 impl<'a> Moved<'a> {
     /// Returns `None` if the request is malformed, or of another kind.
-    pub fn of(request: &AnyRequest<'a>) -> Option<Self> {
+    pub fn of(request: &Request<'a>) -> Option<Self> {
         match *request {
-            AnyRequest::Repeat {
+            Request::Repeat {
                 first_key,
                 second_key,
                 steps,
@@ -167,7 +167,7 @@ impl<'a> Moved<'a> {
                 has_queries: true,
                 evidence: None,
             }),
-            AnyRequest::Move {
+            Request::Move {
                 first_key,
                 second_key,
                 has_queries,

@@ -15,7 +15,7 @@
 use crate::encoding::{self, Reader};
 use crate::error::{Failure, ProtocolError};
 use crate::framing::{FrameError, Header};
-use crate::message::{AnyRequest, ResponseKind};
+use crate::message::{Request, ResponseKind};
 use crate::result_code::Code;
 
 /// Code 12, to an OUTCOME: the request has committed nothing, and never will.
@@ -217,8 +217,8 @@ impl SessionState {
 
 impl Question {
     /// Returns `None` unless the request is an OUTCOME.
-    pub const fn of(request: &AnyRequest<'_>) -> Option<Self> {
-        let AnyRequest::Outcome {
+    pub const fn of(request: &Request<'_>) -> Option<Self> {
+        let Request::Outcome {
             cluster,
             term,
             process,
@@ -243,8 +243,8 @@ impl Question {
     }
 
     /// The OUTCOME that asks this question.
-    pub const fn to_request(self) -> AnyRequest<'static> {
-        AnyRequest::Outcome {
+    pub const fn to_request(self) -> Request<'static> {
+        Request::Outcome {
             cluster: self.leadership.cluster,
             term: self.leadership.term,
             process: self.leadership.process,

@@ -7,7 +7,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use crate::message::{AnyRequest, Response};
+use crate::message::{Request, Response};
 
 /// The longest time of one request. The reply shows that the node is alive.
 pub const MAX_WAIT: Duration = Duration::from_secs(5);
@@ -83,8 +83,8 @@ impl Wait {
     }
 
     /// The request.
-    pub fn request(self) -> AnyRequest<'static> {
-        AnyRequest::Wait {
+    pub fn request(self) -> Request<'static> {
+        Request::Wait {
             index: self.position.map_or(0, Position::index),
             timeout_ms: u64::try_from(self.time.as_micros().div_ceil(1000)).unwrap_or(u64::MAX),
         }

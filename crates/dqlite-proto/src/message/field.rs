@@ -1,6 +1,6 @@
 //! The fields of requests: their types, their names, their bytes.
 
-use super::{AnyRequest, RequestKind};
+use super::{Request, RequestKind};
 use crate::decode_error::DecodeError;
 use crate::encoding::{self, Reader, WORD};
 use crate::membership::Role;
@@ -36,7 +36,7 @@ pub enum FieldValue<'a> {
 /// A field of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestField<'a> {
-    /// Its name in [`AnyRequest`].
+    /// Its name in [`Request`].
     pub name: &'static str,
     /// Its value.
     pub value: FieldValue<'a>,
@@ -51,21 +51,18 @@ pub struct RequestForm<'a> {
     pub kind: RequestKind,
     /// Name, type and default of each field.
     pub fields: Vec<(&'static str, FieldType, Option<FieldValue<'a>>)>,
-    pub(super) build: fn(&mut dyn Iterator<Item = FieldValue<'a>>) -> Option<AnyRequest<'a>>,
+    pub(super) build: fn(&mut dyn Iterator<Item = FieldValue<'a>>) -> Option<Request<'a>>,
 }
 
 impl<'a> RequestForm<'a> {
     /// Returns the request with one value for each field, in order; `None` if one is missing or of
     /// another type.
-    pub fn build(
-        &self,
-        values: impl IntoIterator<Item = FieldValue<'a>>,
-    ) -> Option<AnyRequest<'a>> {
+    pub fn build(&self, values: impl IntoIterator<Item = FieldValue<'a>>) -> Option<Request<'a>> {
         (self.build)(&mut values.into_iter())
     }
 }
 
-/// A piece of the body that is a field of [`AnyRequest`].
+/// A piece of the body that is a field of [`Request`].
 pub(super) trait Field<'a>: Part<'a> {
     const TYPE: FieldType;
     fn value(&self) -> FieldValue<'a>;

@@ -1,83 +1,22 @@
 //! The macros that turn the table of messages into types.
 
+/// Defines `RequestKind`, `Request` and the encoding.
+///
 /// `number KIND Variant -> REPLY, Effect { field: type = default, }`. The word in brackets stands
 /// in front of the fields and has no meaning; `!` is for requests without a reply.
 macro_rules! requests {
-    (standard { $($standard:tt)* } extensions { $($extensions:tt)* } also { $($also:tt)* }) => {
-        standard_requests! { $($standard)* also $($also)* }
-        all_requests! { $($standard)* $($extensions)* also $($also)* }
-    };
-}
-
-/// Defines `Request` and its conversions.
-macro_rules! standard_requests {
-    ($(
+    (numbered { $(
         $(#[$doc:meta])*
         $number:literal $kind:ident $variant:ident $([$lead:ident])?
         -> $reply:tt, $effect:ident
         $({ $(
             $(#[$field_doc:meta])* $field:ident: $type:ty $(= $default:expr)?,
         )* })?
-    )* also $(
+    )* } also { $(
         $(#[$also_doc:meta])*
         $also_kind:ident $also_variant:ident if words == $also_words:literal
         { $($(#[$also_field_doc:meta])* $also_field:ident: $also_type:ty,)* }
-    )*) => {
-        /// A request of the standard protocol: what a client encodes, and what the other side
-        /// decodes. [`AnyRequest`] also has the extensions.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub enum Request<'a> {
-            $($(#[$doc])* $variant $({ $($(#[$field_doc])* $field: $type,)* })?,)*
-            $($(#[$also_doc])* $also_variant {
-                $($(#[$also_field_doc])* $also_field: $also_type,)*
-            },)*
-        }
-
-        impl<'a> Request<'a> {
-            /// The same request as an [`AnyRequest`].
-            pub const fn to_any(self) -> AnyRequest<'a> {
-                match self {
-                    $(Self::$variant $({ $($field,)* })? => {
-                        AnyRequest::$variant $({ $($field,)* })?
-                    })*
-                    $(Self::$also_variant { $($also_field,)* } => {
-                        AnyRequest::$also_variant { $($also_field,)* }
-                    })*
-                }
-            }
-        }
-
-        impl<'a> AnyRequest<'a> {
-            /// The same request as a [`Request`]; `None` for an extension.
-            pub const fn to_standard(self) -> Option<Request<'a>> {
-                match self {
-                    $(Self::$variant $({ $($field,)* })? => {
-                        Some(Request::$variant $({ $($field,)* })?)
-                    })*
-                    $(Self::$also_variant { $($also_field,)* } => {
-                        Some(Request::$also_variant { $($also_field,)* })
-                    })*
-                    _ => None,
-                }
-            }
-        }
-    };
-}
-
-/// Defines `RequestKind`, `AnyRequest` and the encoding.
-macro_rules! all_requests {
-    ($(
-        $(#[$doc:meta])*
-        $number:literal $kind:ident $variant:ident $([$lead:ident])?
-        -> $reply:tt, $effect:ident
-        $({ $(
-            $(#[$field_doc:meta])* $field:ident: $type:ty $(= $default:expr)?,
-        )* })?
-    )* also $(
-        $(#[$also_doc:meta])*
-        $also_kind:ident $also_variant:ident if words == $also_words:literal
-        { $($(#[$also_field_doc:meta])* $also_field:ident: $also_type:ty,)* }
-    )*) => {
+    )* }) => {
         kinds! {
             /// The type number of a request.
             RequestKind: $($kind = $number,)*
@@ -101,17 +40,18 @@ macro_rules! all_requests {
             }
         }
 
-        /// A [`Request`], or an extension that only our nodes know.
+        /// A request: what a client encodes, and what a server decodes. Only our nodes know the
+        /// extensions, which begin with BATCH.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         #[non_exhaustive]
-        pub enum AnyRequest<'a> {
+        pub enum Request<'a> {
             $($(#[$doc])* $variant $({ $($(#[$field_doc])* $field: $type,)* })?,)*
             $($(#[$also_doc])* $also_variant {
                 $($(#[$also_field_doc])* $also_field: $also_type,)*
             },)*
         }
 
-        impl<'a> AnyRequest<'a> {
+        impl<'a> Request<'a> {
             /// The type number.
             pub const fn kind(&self) -> RequestKind {
                 match self {

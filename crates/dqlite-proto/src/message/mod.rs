@@ -3,9 +3,8 @@
 //! A row of a request says everything about it: fields, reply and effect. Encoding, decoding, the
 //! text in captures and `dqlite.wire` in Python follow from it. Replies are in [`response`].
 //!
-//! Programs match [`Request`] and [`Response`] exhaustively, so these get no more variants. A new
-//! request is a row under `extensions`, with the next number. Nodes then announce it, and sessions
-//! send it only to those. A new reply is a type of its own.
+//! A new request is a row with the next number. Nodes then announce it, and sessions send it only
+//! to those. A new reply is a type of its own.
 
 mod field;
 #[macro_use]
@@ -42,7 +41,7 @@ pub enum RequestEffect {
 }
 
 requests! {
-    standard {
+    numbered {
         /// Asks for the leader.
         0 LEADER Leader [Unused] -> SERVER, Read
         /// Registers a number for the client. It has no effect.
@@ -139,8 +138,9 @@ requests! {
             /// Nodes with a larger weight become voters later.
             weight: u64,
         }
-    }
-    extensions {
+
+        // The extensions.
+
         /// Runs several statements in one transaction. Only servers that
         /// [announce it](crate::Capabilities::runs_batches) know it; see [`batch`](crate::batch).
         20 BATCH Batch [Database] -> ROWS, Statement {
@@ -393,34 +393,6 @@ impl<'a> Request<'a> {
         Self::Describe { format: 0 }
     }
 
-    /// The type number.
-    pub const fn kind(&self) -> RequestKind {
-        self.to_any().kind()
-    }
-
-    /// Size of the body in bytes.
-    pub fn body_size(&self, schema: u8) -> usize {
-        self.to_any().body_size(schema)
-    }
-
-    /// See [`AnyRequest::schema`].
-    pub const fn schema(&self, class: ServerClass) -> Result<u8, Violation> {
-        self.to_any().schema(class)
-    }
-
-    /// See [`AnyRequest::encode`].
-    pub fn encode(&self, schema: u8, out: &mut Vec<u8>) -> Result<(), Violation> {
-        self.to_any().encode(schema, out)
-    }
-
-    /// See [`AnyRequest::decode`]. An extension counts as an unknown type.
-    pub fn decode(header: Header, body: &'a [u8]) -> Result<Self, RequestError> {
-        let request = AnyRequest::decode(header, body)?;
-        request.to_standard().ok_or_else(|| unknown(header))
-    }
-}
-
-impl<'a> AnyRequest<'a> {
     /// The parameters of a statement; none for other requests.
     pub(crate) const fn params(&self) -> ParamsRef<'a> {
         match self {

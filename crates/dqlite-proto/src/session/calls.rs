@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::{Purpose, Session, SessionState, Ticket};
 use crate::error::{Failure, ProtocolError, Violation};
 use crate::extensions::function::{Call, Definitions};
-use crate::message::{AnyRequest, RequestEffect, RequestKind, ResponseKind};
+use crate::message::{Request, RequestEffect, RequestKind, ResponseKind};
 use crate::params::{Params, ParamsRef};
 use crate::result_code::Code;
 use crate::value::ValueRef;
@@ -80,7 +80,7 @@ impl Session {
         if self.has_functions() {
             let changes = all.changes_since(self.calls.sent_version)?;
             let changes = changes.as_ref();
-            self.enqueue(&AnyRequest::Define { changes }, 1, Purpose::Precondition)?;
+            self.enqueue(&Request::Define { changes }, 1, Purpose::Precondition)?;
         } else if !all.is_empty() {
             // The statement could run without an authorizer, or with a built-in of the same name.
             return Err(Violation::NoFunctions);
@@ -124,7 +124,7 @@ impl Session {
         if matches!(self.state, SessionState::Cut | SessionState::Broken) {
             return true;
         }
-        let request = AnyRequest::Return { call, code, value };
+        let request = Request::Return { call, code, value };
         request.body_size(0) <= self.limits.request_bytes_max
             && request.encode(0, self.send_buffer.buffer()).is_ok()
     }

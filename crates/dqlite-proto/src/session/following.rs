@@ -9,7 +9,7 @@ use super::successor::{Doubt, Successor};
 use super::{Pending, Progress, Purpose, Session, Ticket};
 use crate::error::{DecodeError, Failure, ProtocolError, Violation};
 use crate::extensions::session_state::{Counters, ENDS_SET_UP, SessionState};
-use crate::message::{AnyRequest, RequestKind, Response, ResponseKind};
+use crate::message::{Request, RequestKind, Response, ResponseKind};
 use crate::outcome::{CLOSED, FailureKind, STOPPED};
 use crate::reply_matching::closing_reason;
 use crate::sql::Tokens;
@@ -143,13 +143,13 @@ impl Session {
     }
 
     /// Refuses a statement that would silently read another `last_insert_rowid()`.
-    pub(super) fn check_rowid(&self, request: &AnyRequest<'_>) -> Result<(), Violation> {
+    pub(super) fn check_rowid(&self, request: &Request<'_>) -> Result<(), Violation> {
         if !self.succession.as_ref().is_some_and(|it| it.lacks_rowid) {
             return Ok(());
         }
-        let (AnyRequest::ExecSql { sql, .. }
-        | AnyRequest::QuerySql { sql, .. }
-        | AnyRequest::Prepare { sql }) = request
+        let (Request::ExecSql { sql, .. }
+        | Request::QuerySql { sql, .. }
+        | Request::Prepare { sql }) = request
         else {
             return Ok(());
         };
@@ -162,16 +162,14 @@ impl Session {
         Ok(())
     }
 
-    pub(super) fn class_of(&self, request: &AnyRequest<'_>) -> Class {
+    pub(super) fn class_of(&self, request: &Request<'_>) -> Class {
         match *request {
-            AnyRequest::ExecSql { sql, .. } | AnyRequest::QuerySql { sql, .. } => Class::of(sql),
+            Request::ExecSql { sql, .. } | Request::QuerySql { sql, .. } => Class::of(sql),
             // Drivers prepare only queries, and statements that change rows.
-            AnyRequest::Query { statement, .. }
-                if !self.writing_statements.contains(&statement) =>
-            {
+            Request::Query { statement, .. } if !self.writing_statements.contains(&statement) => {
                 Class::Read
             }
-            AnyRequest::Exec { .. } | AnyRequest::Query { .. } | AnyRequest::Batch { .. } => {
+            Request::Exec { .. } | Request::Query { .. } | Request::Batch { .. } => {
                 Class::Write { changes_rows: true }
             }
             _ => Class::Untracked,
@@ -202,7 +200,7 @@ impl Session {
         if counters.is_some() || ends_set_up || (needs_state && self.first_resume().is_none()) {
             let [present, last_insert_id, changes, total_changes] =
                 counters.map_or_default(Counters::to_words);
-            let resume = AnyRequest::Resume {
+            let resume = Request::Resume {
                 present: present | if ends_set_up { ENDS_SET_UP } else { 0 },
                 last_insert_id,
                 changes,

@@ -51,7 +51,7 @@ use crate::extensions::capability::Capabilities;
 use crate::extensions::log_position::LogPosition;
 use crate::extensions::transaction_status::{PROBE, TransactionStatus, WriteLock};
 use crate::framing::{HANDSHAKE, Limits};
-use crate::message::{AnyRequest, Request, RequestKind, Response};
+use crate::message::{Request, RequestKind, Response};
 use crate::params::ParamsRef;
 use crate::result_code::Code;
 use crate::rows::{Columns, RowsFrame};
@@ -267,11 +267,6 @@ impl Session {
     ///
     /// After an error nothing was queued or changed.
     pub fn queue(&mut self, request: &Request<'_>) -> Result<Ticket, Violation> {
-        self.queue_any(&request.to_any())
-    }
-
-    /// Like [`queue`](Self::queue), also for extensions.
-    pub fn queue_any(&mut self, request: &AnyRequest<'_>) -> Result<Ticket, Violation> {
         self.check(request)?;
         self.check_rowid(request)?;
         let schema = request.schema(self.class.unwrap_or_default())?;
@@ -286,9 +281,9 @@ impl Session {
         self.note_for_near(ticket, request, &class);
         self.classify_last(class);
         match *request {
-            AnyRequest::Open { .. } => self.database = Database::Opening,
-            AnyRequest::Prepare { .. } => self.preparing = self.preparing.saturating_add(1),
-            AnyRequest::Finalize { statement } => {
+            Request::Open { .. } => self.database = Database::Opening,
+            Request::Prepare { .. } => self.preparing = self.preparing.saturating_add(1),
+            Request::Finalize { statement } => {
                 self.statements.remove(&statement);
             }
             _ => {}
@@ -306,13 +301,12 @@ impl Session {
     ///
     /// The barrier has no event of its own. If it fails, the server does not run the request, and
     /// answers it with a failure. After an error nothing was queued or changed.
-    pub fn queue_linearizable(&mut self, request: &AnyRequest<'_>) -> Result<Ticket, Violation> {
-        self.check(&AnyRequest::Barrier)?;
+    pub fn queue_linearizable(&mut self, request: &Request<'_>) -> Result<Ticket, Violation> {
+        self.check(&Request::Barrier)?;
         self.send_definitions(request.kind())?;
         self.resume_before(&self.class_of(request))?;
-        self.enqueue(&AnyRequest::Barrier, 0, Purpose::Precondition)?;
-        self.queue_any(request)
-            .inspect_err(|_| self.take_back_last())
+        self.enqueue(&Request::Barrier, 0, Purpose::Precondition)?;
+        self.queue(request).inspect_err(|_| self.take_back_last())
     }
 
     /// Queues a statement of the open transaction. The statement does not commit on its own, even
@@ -325,7 +319,7 @@ impl Session {
         if self.aborts_transactions || (self.first_wanted().is_none() && self.held.is_none()) {
             return self.queue(request);
         }
-        let probe = AnyRequest::ExecSql {
+        let probe = Request::ExecSql {
             sql: PROBE,
             params: ParamsRef::NONE,
         };
@@ -376,8 +370,8 @@ impl Session {
         if self.state != SessionState::Live {
             return Err(Violation::Lost);
         }
-        let prepare = AnyRequest::Prepare { sql: "" };
-        let query = AnyRequest::QuerySql {
+        let prepare = Request::Prepare { sql: "" };
+        let query = Request::QuerySql {
             sql: "",
             params: ParamsRef::NONE,
         };

@@ -15,7 +15,7 @@ use super::statement_class::{Class, takes_lock};
 use super::transaction::Transaction;
 use super::{Pending, Purpose, Session, Ticket};
 use crate::error::Violation;
-use crate::message::{AnyRequest, RequestEffect, RequestKind, Response};
+use crate::message::{Request, RequestEffect, RequestKind, Response};
 use crate::outcome::FailureKind;
 use crate::params::Params;
 use crate::sql::StatementKind;
@@ -182,8 +182,8 @@ impl Session {
 
         // An older node gives no evidence, and neither does a lost session.
         if transaction.needs_evidence()
-            && self.check(&AnyRequest::Evidence).is_ok()
-            && let Ok(ticket) = self.enqueue(&AnyRequest::Evidence, 0, Purpose::Unwanted)
+            && self.check(&Request::Evidence).is_ok()
+            && let Ok(ticket) = self.enqueue(&Request::Evidence, 0, Purpose::Unwanted)
             && let Some(near) = &mut self.near
         {
             near.recorder
@@ -205,7 +205,7 @@ impl Session {
         let wanted = near.is_in_scope.then(|| COMMITS.load(Ordering::Acquire));
         if wanted != near.told_commits || (near.has_new_scope && near.is_in_scope) {
             let is_open = near.is_in_scope.into();
-            self.enqueue(&AnyRequest::Scope { is_open }, 0, Purpose::Precondition)?;
+            self.enqueue(&Request::Scope { is_open }, 0, Purpose::Precondition)?;
         }
 
         if let Some(near) = &mut self.near {
@@ -241,7 +241,7 @@ impl Session {
         Ok(())
     }
 
-    fn queue_repeat(&mut self, request: &AnyRequest<'_>) -> Result<(), Violation> {
+    fn queue_repeat(&mut self, request: &Request<'_>) -> Result<(), Violation> {
         if !self.capabilities.supports(request.kind()) {
             return Err(Violation::NoRepeat);
         }
@@ -271,12 +271,7 @@ impl Session {
 // Both sessions.
 impl Session {
     /// Follows a request that was queued just now.
-    pub(super) fn note_for_near(
-        &mut self,
-        ticket: Ticket,
-        request: &AnyRequest<'_>,
-        class: &Class,
-    ) {
+    pub(super) fn note_for_near(&mut self, ticket: Ticket, request: &Request<'_>, class: &Class) {
         if let Some(near) = &mut self.near {
             return near.recorder.queued(ticket, request);
         }

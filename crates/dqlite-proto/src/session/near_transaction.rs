@@ -10,7 +10,7 @@ use crate::encoding::WORD;
 use crate::error::{Failure, Violation};
 use crate::extensions::fresh::{Digest, DigestKey, Refusal, Step};
 use crate::extensions::transaction_status::TransactionStatus;
-use crate::message::AnyRequest;
+use crate::message::Request;
 use crate::outcome::FailureKind;
 use crate::params::{Params, ParamsRef};
 use crate::sql::{self, StatementKind};
@@ -107,9 +107,9 @@ impl NearTransaction {
     }
 
     /// The REPEAT. It has no steps if the transaction cannot be repeated.
-    pub(super) fn request(&self) -> AnyRequest<'_> {
+    pub(super) fn request(&self) -> Request<'_> {
         let DigestKey([first_key, second_key]) = self.key;
-        AnyRequest::Repeat {
+        Request::Repeat {
             first_key,
             second_key,
             steps: self.steps.as_ref().map_or(ParamsRef::NONE, Params::as_ref),
@@ -120,7 +120,7 @@ impl NearTransaction {
     pub(super) fn request_with_evidence<'t>(
         &self,
         tuple: &'t mut Params,
-    ) -> Result<Option<AnyRequest<'t>>, Violation> {
+    ) -> Result<Option<Request<'t>>, Violation> {
         let Some(evidence) = self.evidence.get() else {
             return Ok(None);
         };
@@ -141,7 +141,7 @@ impl NearTransaction {
         }
 
         let DigestKey([first_key, second_key]) = self.key;
-        Ok(Some(AnyRequest::Move {
+        Ok(Some(Request::Move {
             first_key,
             second_key,
             has_queries: self.steps.is_some().into(),
@@ -213,16 +213,16 @@ impl Recorder {
         }
     }
 
-    pub(super) fn queued(&mut self, ticket: Ticket, request: &AnyRequest<'_>) {
+    pub(super) fn queued(&mut self, ticket: Ticket, request: &Request<'_>) {
         let (sql, kind) = match *request {
-            AnyRequest::Open { name, .. } => return self.database = name.into(),
-            AnyRequest::Prepare { sql } => return self.preparing.push_back((ticket, sql.into())),
-            AnyRequest::Finalize { statement } => return drop(self.prepared.remove(&statement)),
-            AnyRequest::ExecSql { sql, .. } => (sql, kind_of(sql)),
+            Request::Open { name, .. } => return self.database = name.into(),
+            Request::Prepare { sql } => return self.preparing.push_back((ticket, sql.into())),
+            Request::Finalize { statement } => return drop(self.prepared.remove(&statement)),
+            Request::ExecSql { sql, .. } => (sql, kind_of(sql)),
             // Most queries run outside a transaction, and cost nothing here.
             _ if self.open.is_none() && self.running.is_empty() => return,
-            AnyRequest::QuerySql { sql, .. } => (sql, StatementKind::Select),
-            AnyRequest::Query { statement, .. } | AnyRequest::Exec { statement, .. } => {
+            Request::QuerySql { sql, .. } => (sql, StatementKind::Select),
+            Request::Query { statement, .. } | Request::Exec { statement, .. } => {
                 let Some(sql) = self.prepared.get(&statement) else {
                     return self.give_up();
                 };

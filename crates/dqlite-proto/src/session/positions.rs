@@ -15,7 +15,7 @@ use std::time::Instant;
 use super::{Event, Pending, Purpose, Session, Ticket};
 use crate::error::Violation;
 use crate::extensions::log_position::LogPosition;
-use crate::message::{AnyRequest, RequestEffect};
+use crate::message::{Request, RequestEffect};
 use crate::sql;
 
 /// The longest age that a server is asked about. Without a limit it does not find out how old its
@@ -149,7 +149,7 @@ impl Session {
                 let max_age_ms = max_age_ms.unwrap_or(local.needs.max_age_ms);
                 self.local_needs(self.positions.last_seen(), max_age_ms)
             }
-            None => AnyRequest::Position {
+            None => Request::Position {
                 index: 0,
                 max_age_ms: max_age_ms.unwrap_or(0),
                 timeout_ms: max_age_ms.map_or(0, |_| AGE_TIMEOUT_MS),
@@ -164,13 +164,13 @@ impl Session {
     }
 
     /// The request with the needs of a local session.
-    fn local_needs(&mut self, index: u64, max_age_ms: u64) -> AnyRequest<'static> {
+    fn local_needs(&mut self, index: u64, max_age_ms: u64) -> Request<'static> {
         let mut timeout_ms = 0;
         if let Some(local) = &mut self.local {
             local.told = (index, max_age_ms);
             timeout_ms = local.needs.timeout_ms;
         }
-        AnyRequest::Position {
+        Request::Position {
             index,
             max_age_ms,
             timeout_ms,
@@ -178,7 +178,7 @@ impl Session {
     }
 
     /// Tells the server of a local session what the next statement needs, if that has changed.
-    pub(super) fn tell_needs(&mut self, request: &AnyRequest<'_>) {
+    pub(super) fn tell_needs(&mut self, request: &Request<'_>) {
         let Some(local) = &self.local else { return };
         let (index, max_age_ms) = local.told;
         // A session that is already open has proved nothing about a write with an unknown
@@ -189,10 +189,8 @@ impl Session {
             local.needs.max_age_ms
         };
         let needed = (self.positions.last_seen().max(index), needed_age_ms);
-        let reads = matches!(
-            request,
-            AnyRequest::Prepare { .. } | AnyRequest::Wait { .. }
-        ) || request.kind().effect() == Some(RequestEffect::Statement);
+        let reads = matches!(request, Request::Prepare { .. } | Request::Wait { .. })
+            || request.kind().effect() == Some(RequestEffect::Statement);
         if reads && (index, max_age_ms) != needed {
             let request = self.local_needs(needed.0, needed.1);
             // If the server cannot fulfil this, the statement fails, too.
@@ -201,11 +199,11 @@ impl Session {
     }
 
     /// Requests the position of a write or of a local query, after it.
-    pub(super) fn follow_statement(&mut self, request: &AnyRequest<'_>) {
+    pub(super) fn follow_statement(&mut self, request: &Request<'_>) {
         if self.is_near() {
             // The near node confirms its reads, and the next one does so again.
         } else if self.is_local() {
-            if let AnyRequest::Query { .. } | AnyRequest::QuerySql { .. } = request {
+            if let Request::Query { .. } | Request::QuerySql { .. } = request {
                 self.request_statement_position();
             }
         } else if self.may_write(request) {
@@ -216,7 +214,7 @@ impl Session {
 
     /// Returns false if the server reports no positions.
     fn request_statement_position(&mut self) -> bool {
-        let request = AnyRequest::Position {
+        let request = Request::Position {
             index: 0,
             max_age_ms: 0,
             timeout_ms: 0,
@@ -225,12 +223,12 @@ impl Session {
             && (self.enqueue(&request, 0, Purpose::PositionOfStatement)).is_ok()
     }
 
-    fn may_write(&self, request: &AnyRequest<'_>) -> bool {
+    fn may_write(&self, request: &Request<'_>) -> bool {
         match request {
-            AnyRequest::QuerySql { sql, .. } => may_write(sql),
-            AnyRequest::Query { statement, .. } => self.writing_statements.contains(statement),
+            Request::QuerySql { sql, .. } => may_write(sql),
+            Request::Query { statement, .. } => self.writing_statements.contains(statement),
             // Later local reads must see the write that the answer confirms.
-            AnyRequest::Outcome { .. } => true,
+            Request::Outcome { .. } => true,
             _ => request.kind().effect() == Some(RequestEffect::Statement),
         }
     }

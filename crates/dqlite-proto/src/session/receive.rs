@@ -15,7 +15,7 @@ use crate::extensions::session_state;
 use crate::extensions::transaction_status::{TransactionStatus, WriteLock};
 use crate::extensions::wait::Waited;
 use crate::framing::{FrameError, Header};
-use crate::message::{AnyRequest, DecodeContext, RequestKind, Response, ResponseKind};
+use crate::message::{DecodeContext, Request, RequestKind, Response, ResponseKind};
 use crate::outcome::FailureKind;
 use crate::reply_matching;
 use crate::result_code::Code;
@@ -302,7 +302,7 @@ impl Session {
                 }
                 if head.purpose == Purpose::Unwanted && self.state == SessionState::Live {
                     self.statements.remove(&id);
-                    let finalize = AnyRequest::Finalize { statement: id };
+                    let finalize = Request::Finalize { statement: id };
                     // This cannot fail: the request is small, and the limit for outstanding
                     // requests does not apply.
                     let _ = self.enqueue(&finalize, 0, Purpose::Unwanted);

@@ -6,7 +6,7 @@ use super::{Database, Pending, Purpose, Session, SessionState, Ticket};
 use crate::database_name;
 use crate::encoding::WORD;
 use crate::error::Violation;
-use crate::message::{AnyRequest, RequestKind};
+use crate::message::{Request, RequestKind};
 
 impl Session {
     /// Returns true if text with NUL arrives whole. Nodes gained that together with functions.
@@ -14,7 +14,7 @@ impl Session {
         self.has_functions()
     }
 
-    pub(super) fn check(&self, request: &AnyRequest<'_>) -> Result<(), Violation> {
+    pub(super) fn check(&self, request: &Request<'_>) -> Result<(), Violation> {
         if self.state != SessionState::Live {
             return Err(Violation::Lost);
         }
@@ -22,21 +22,21 @@ impl Session {
             request.params().check_standard()?;
         }
         match *request {
-            AnyRequest::Open { name, .. } => {
+            Request::Open { name, .. } => {
                 if self.database != Database::Closed {
                     return Err(Violation::AlreadyOpen);
                 }
                 database_name::check_database(name)
             }
-            AnyRequest::Dump { name } => database_name::check_database(name),
-            AnyRequest::Prepare { .. } => {
+            Request::Dump { name } => database_name::check_database(name),
+            Request::Prepare { .. } => {
                 let statements = self.statements.len().saturating_add(self.preparing);
                 if statements >= self.limits.statements_max {
                     return Err(Violation::TooManyStatements(statements));
                 }
                 self.check_open()
             }
-            AnyRequest::Exec { statement, params } | AnyRequest::Query { statement, params } => {
+            Request::Exec { statement, params } | Request::Query { statement, params } => {
                 let expected = self.check_statement(statement)?;
                 if expected != params.len() as u64 {
                     return Err(Violation::ParameterCount {
@@ -46,31 +46,31 @@ impl Session {
                 }
                 Ok(())
             }
-            AnyRequest::Finalize { statement } => self.check_statement(statement).map(|_| ()),
+            Request::Finalize { statement } => self.check_statement(statement).map(|_| ()),
             // It may be sent before the reply that announces it.
-            AnyRequest::Position { .. } => Ok(()),
-            AnyRequest::Barrier if self.is_local() => Err(Violation::Harmful("BARRIER")),
+            Request::Position { .. } => Ok(()),
+            Request::Barrier if self.is_local() => Err(Violation::Harmful("BARRIER")),
             _ if !self.capabilities.supports(request.kind()) => Err(Violation::Harmful(
                 request.kind().name().unwrap_or_default(),
             )),
-            AnyRequest::ExecSql { .. }
-            | AnyRequest::QuerySql { .. }
-            | AnyRequest::Batch { .. }
-            | AnyRequest::Wait { .. }
-            | AnyRequest::Outcome { .. }
-            | AnyRequest::Scope { .. }
-            | AnyRequest::Repeat { .. }
-            | AnyRequest::Evidence
-            | AnyRequest::Move { .. }
-            | AnyRequest::Barrier => self.check_open(),
-            AnyRequest::Return { .. } => Err(Violation::Harmful("RETURN without a call")),
-            AnyRequest::Resume { .. } => Err(Violation::Harmful("RESUME")),
-            AnyRequest::Heartbeat { .. } => Err(Violation::Harmful("HEARTBEAT")),
-            AnyRequest::Connect { .. } => Err(Violation::Harmful("CONNECT")),
-            AnyRequest::Cluster { format: 2.. } | AnyRequest::Describe { format: 1.. } => {
+            Request::ExecSql { .. }
+            | Request::QuerySql { .. }
+            | Request::Batch { .. }
+            | Request::Wait { .. }
+            | Request::Outcome { .. }
+            | Request::Scope { .. }
+            | Request::Repeat { .. }
+            | Request::Evidence
+            | Request::Move { .. }
+            | Request::Barrier => self.check_open(),
+            Request::Return { .. } => Err(Violation::Harmful("RETURN without a call")),
+            Request::Resume { .. } => Err(Violation::Harmful("RESUME")),
+            Request::Heartbeat { .. } => Err(Violation::Harmful("HEARTBEAT")),
+            Request::Connect { .. } => Err(Violation::Harmful("CONNECT")),
+            Request::Cluster { format: 2.. } | Request::Describe { format: 1.. } => {
                 Err(Violation::Harmful("an unknown format"))
             }
-            AnyRequest::Add { address, .. } if address.len() > self.limits.address_bytes_max => {
+            Request::Add { address, .. } if address.len() > self.limits.address_bytes_max => {
                 let max = self.limits.address_bytes_max;
                 Err(Violation::AddressTooLong {
                     bytes: address.len(),
@@ -96,7 +96,7 @@ impl Session {
 
     pub(super) fn enqueue(
         &mut self,
-        request: &AnyRequest<'_>,
+        request: &Request<'_>,
         schema: u8,
         purpose: Purpose,
     ) -> Result<Ticket, Violation> {
@@ -119,7 +119,7 @@ impl Session {
             || (in_flight > self.limits.bytes_in_flight_max && earlier > 0);
         // INTERRUPT, FINALIZE and POSITION must not wait for the requests that they belong to.
         let waits = !matches!(purpose, Purpose::Unwanted | Purpose::PositionOfStatement)
-            && !matches!(request, AnyRequest::Interrupt);
+            && !matches!(request, Request::Interrupt);
         if full && waits {
             return Err(Violation::WindowFull);
         }
@@ -133,8 +133,8 @@ impl Session {
             purpose,
             end: self.send_buffer.end(),
             size,
-            roles: !matches!(request, AnyRequest::Cluster { format: 0 }),
-            prepares_write: matches!(request, AnyRequest::Prepare { sql } if may_write(sql)),
+            roles: !matches!(request, Request::Cluster { format: 0 }),
+            prepares_write: matches!(request, Request::Prepare { sql } if may_write(sql)),
             class: Class::Untracked,
             has_sent_part: false,
             columns: None,

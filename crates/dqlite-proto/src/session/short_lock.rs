@@ -10,7 +10,7 @@ use super::statement_class::Class;
 use super::{Purpose, Session};
 use crate::error::Violation;
 use crate::extensions::transaction_status::WriteLock;
-use crate::message::{AnyRequest, RequestEffect, RequestKind};
+use crate::message::{Request, RequestEffect, RequestKind};
 use crate::params::ParamsRef;
 
 impl Session {
@@ -56,7 +56,7 @@ impl Session {
         };
 
         let class = Class::of(&sql);
-        let request = AnyRequest::ExecSql {
+        let request = Request::ExecSql {
             sql: &sql,
             params: ParamsRef::NONE,
         };

@@ -8,8 +8,8 @@ use dqlite_proto::function::Call;
 use dqlite_proto::message::DecodeContext;
 use dqlite_proto::message::FieldValue;
 use dqlite_proto::{
-    AnyRequest, Bytes, Columns, File, Header, Limits, LogPosition, Params, ParamsRef,
-    ProtocolError, RequestKind, Response, Role, RowsFrame, Value, ValueRef,
+    Bytes, Columns, File, Header, Limits, LogPosition, Params, ParamsRef, ProtocolError, Request,
+    RequestKind, Response, Role, RowsFrame, Value, ValueRef,
 };
 use serde_json::{Value as Json, json};
 
@@ -60,7 +60,7 @@ fn split(bytes: &[u8]) -> (Header, &[u8]) {
 }
 
 /// Builds the request that a block describes and hands it on.
-fn with_request<T>(block: &Block, then: impl FnOnce(&AnyRequest<'_>) -> T) -> Option<T> {
+fn with_request<T>(block: &Block, then: impl FnOnce(&Request<'_>) -> T) -> Option<T> {
     let json = block.json();
     let text = |key: &str| json[key].as_str().unwrap_or_default().to_owned();
     let number = |key: &str| json[key].as_u64().expect("a number");
@@ -69,54 +69,54 @@ fn with_request<T>(block: &Block, then: impl FnOnce(&AnyRequest<'_>) -> T) -> Op
     let params = params.as_ref();
     let statement = || u32::try_from(number("stmt")).expect("a statement id");
     let request = match block.key("message") {
-        "LEADER" => AnyRequest::Leader,
-        "CLIENT" => AnyRequest::Client { id: number("id") },
-        "HEARTBEAT" => AnyRequest::Heartbeat {
+        "LEADER" => Request::Leader,
+        "CLIENT" => Request::Client { id: number("id") },
+        "HEARTBEAT" => Request::Heartbeat {
             timestamp: number("timestamp"),
         },
-        "OPEN" => AnyRequest::Open {
+        "OPEN" => Request::Open {
             name: &name,
             flags: number("flags"),
             vfs: &vfs,
         },
-        "PREPARE" => AnyRequest::Prepare { sql: &sql },
-        "EXEC" => AnyRequest::Exec {
+        "PREPARE" => Request::Prepare { sql: &sql },
+        "EXEC" => Request::Exec {
             statement: statement(),
             params,
         },
-        "QUERY" => AnyRequest::Query {
+        "QUERY" => Request::Query {
             statement: statement(),
             params,
         },
-        "FINALIZE" => AnyRequest::Finalize {
+        "FINALIZE" => Request::Finalize {
             statement: statement(),
         },
-        "EXEC_SQL" => AnyRequest::ExecSql { sql: &sql, params },
-        "QUERY_SQL" => AnyRequest::QuerySql { sql: &sql, params },
-        "INTERRUPT" => AnyRequest::Interrupt,
-        "CONNECT" => AnyRequest::Connect {
+        "EXEC_SQL" => Request::ExecSql { sql: &sql, params },
+        "QUERY_SQL" => Request::QuerySql { sql: &sql, params },
+        "INTERRUPT" => Request::Interrupt,
+        "CONNECT" => Request::Connect {
             id: number("id"),
             address: &address,
         },
-        "ADD" => AnyRequest::Add {
+        "ADD" => Request::Add {
             id: number("id"),
             address: &address,
         },
-        "ASSIGN" => AnyRequest::Assign {
+        "ASSIGN" => Request::Assign {
             id: number("id"),
             role: Role::from_wire(number("role")).expect("a role"),
         },
-        "PROMOTE" => AnyRequest::Promote { id: number("id") },
-        "REMOVE" => AnyRequest::Remove { id: number("id") },
-        "DUMP" => AnyRequest::Dump { name: &name },
-        "CLUSTER" => AnyRequest::Cluster {
+        "PROMOTE" => Request::Promote { id: number("id") },
+        "REMOVE" => Request::Remove { id: number("id") },
+        "DUMP" => Request::Dump { name: &name },
+        "CLUSTER" => Request::Cluster {
             format: number("format"),
         },
-        "TRANSFER" => AnyRequest::Transfer { id: number("id") },
-        "DESCRIBE" => AnyRequest::Describe {
+        "TRANSFER" => Request::Transfer { id: number("id") },
+        "DESCRIBE" => Request::Describe {
             format: number("format"),
         },
-        "WEIGHT" => AnyRequest::Weight {
+        "WEIGHT" => Request::Weight {
             weight: number("weight"),
         },
         name => extension(name, &json, params),
@@ -125,8 +125,8 @@ fn with_request<T>(block: &Block, then: impl FnOnce(&AnyRequest<'_>) -> T) -> Op
 }
 
 /// Builds a request from its row of the table.
-fn extension<'a>(name: &str, json: &'a Json, params: ParamsRef<'a>) -> AnyRequest<'a> {
-    let mut forms = AnyRequest::forms().into_iter();
+fn extension<'a>(name: &str, json: &'a Json, params: ParamsRef<'a>) -> Request<'a> {
+    let mut forms = Request::forms().into_iter();
     let form = forms.find(|form| form.kind.name() == Some(name));
     let form = form.expect("a row of the table");
     let value = |field: &str| match &json[field] {
@@ -165,7 +165,7 @@ fn requests_are_encoded_to_the_captured_bytes() {
 fn captured_requests_are_decoded() {
     for block in requests().filter(|block| !block.name.ends_with("/tag9")) {
         let (header, body) = split(&block.bytes);
-        let decoded = AnyRequest::decode(header, body).expect(&block.name);
+        let decoded = Request::decode(header, body).expect(&block.name);
         with_request(&block, |request| {
             assert_eq!(decoded.kind(), request.kind());
             // A tuple of no values and no tuple are the same request.
@@ -185,8 +185,8 @@ fn incomplete_requests_are_refused() {
     for block in requests() {
         let (header, body) = split(&block.bytes);
         for cut in 0..body.len() {
-            let read = AnyRequest::decode(header, &body[..cut]);
-            let whole = AnyRequest::decode(header, body);
+            let read = Request::decode(header, &body[..cut]);
+            let whole = Request::decode(header, body);
             // A text can lose padding after its tuple only by losing the tuple: then fewer
             // parameters remain. Nothing else may be read from less than the whole.
             if let (Ok(read), Ok(whole)) = (read, whole) {
@@ -489,7 +489,7 @@ fn malformed_requests_do_not_decode() {
         if block.name.ends_with("_then_select") || content.contains(&block.name.as_str()) {
             continue;
         }
-        let refused = header.check(64 << 20).is_err() || AnyRequest::decode(header, body).is_err();
+        let refused = header.check(64 << 20).is_err() || Request::decode(header, body).is_err();
         assert!(refused, "{}", block.name);
     }
 }

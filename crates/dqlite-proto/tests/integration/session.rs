@@ -5,9 +5,9 @@ use std::sync::Arc;
 use crate::support::{Block, blocks};
 use dqlite_proto::reply_matching::closing_reason;
 use dqlite_proto::{
-    Abandoned, AnyRequest, Capabilities, Code, Columns, Event, Failure, Header, Limits, Params,
-    ParamsRef, Progress, ProtocolError, Request, RequestKind, Response, RowsFrame, ServerClass,
-    Session, Ticket, ValueRef, Violation,
+    Abandoned, Capabilities, Code, Columns, Event, Failure, Header, Limits, Params, ParamsRef,
+    Progress, ProtocolError, Request, RequestKind, Response, RowsFrame, ServerClass, Session,
+    Ticket, ValueRef, Violation,
 };
 
 const SELECT: Request<'static> = Request::QuerySql {
@@ -58,7 +58,7 @@ impl Story {
 
     /// Queues a request after a barrier, and sends both.
     fn ask_linearizable(&mut self, request: &Request<'_>) -> Ticket {
-        let ticket = self.session.queue_linearizable(&request.to_any());
+        let ticket = self.session.queue_linearizable(request);
         self.send();
         ticket.unwrap_or_else(|violation| panic!("{violation}"))
     }
@@ -1059,14 +1059,14 @@ fn reply_after_an_unknown_barrier_is_not_believed() {
 #[test]
 fn refused_request_leaves_no_barrier() {
     let mut story = Story::with_barriers();
-    let dead = AnyRequest::Finalize { statement: 7 };
+    let dead = Request::Finalize { statement: 7 };
     assert_eq!(
         story.session.queue_linearizable(&dead),
         Err(Violation::DeadStatement(7))
     );
     assert!(story.session.is_idle());
     let mut story = Story::open();
-    let refused = story.session.queue_linearizable(&SELECT.to_any());
+    let refused = story.session.queue_linearizable(&SELECT);
     assert_eq!(refused, Err(Violation::Harmful("BARRIER")));
     assert!(story.session.is_idle());
 }
@@ -1078,7 +1078,7 @@ fn barrier_does_not_fill_the_window_of_its_request() {
     let params = ParamsRef::NONE;
     story.ask_linearizable(&Request::ExecSql { sql, params });
     assert_eq!(
-        story.session.queue_linearizable(&SELECT.to_any()),
+        story.session.queue_linearizable(&SELECT),
         Err(Violation::WindowFull)
     );
 }

@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 use dqlite_proto::outcome::{CLOSED, Effect, KILL_REASON, RequestContext};
 use dqlite_proto::session_state::{ABSENT, Counters, Leadership, SessionState, UNKNOWN};
 use dqlite_proto::{
-    Answer, AnyRequest, Capabilities, Code, Columns, Event, Failure, Header, Limits, Outcome,
-    ParamsRef, Progress, Request, RequestKind, Response, Retry, RowsFrame, Session, Successor,
-    Ticket, ValueRef, Violation,
+    Answer, Capabilities, Code, Columns, Event, Failure, Header, Limits, Outcome, ParamsRef,
+    Progress, Request, RequestKind, Response, Retry, RowsFrame, Session, Successor, Ticket,
+    ValueRef, Violation,
 };
 
 const INSERT: &str = "INSERT INTO t VALUES (1)";
@@ -90,12 +90,12 @@ impl Story {
         while let Some((header, after)) = rest.split_first_chunk() {
             let header = Header::decode(*header);
             let (body, next) = after.split_at(header.body_bytes().try_into().unwrap());
-            if let Ok(AnyRequest::Resume {
+            if let Ok(Request::Resume {
                 present,
                 last_insert_id,
                 changes,
                 total_changes,
-            }) = AnyRequest::decode(header, body)
+            }) = Request::decode(header, body)
             {
                 counters = Counters::from_words([present, last_insert_id, changes, total_changes]);
             }

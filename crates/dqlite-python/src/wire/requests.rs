@@ -1,7 +1,7 @@
 //! Encodes requests from Python values. Names and types come from the table of `dqlite_proto`.
 
 use dqlite_proto::message::{FieldType, FieldValue, RequestForm};
-use dqlite_proto::{AnyRequest, Params, Role, ServerClass};
+use dqlite_proto::{Params, Request, Role, ServerClass};
 use pyo3::prelude::*;
 
 use super::fields::Fields;
@@ -12,7 +12,7 @@ pub(super) fn encode(
     schema: Option<u8>,
     fields: &mut Fields<'_, '_>,
 ) -> PyResult<Option<Vec<u8>>> {
-    let forms = AnyRequest::forms();
+    let forms = Request::forms();
     let named = || forms.iter().filter(|form| form.kind.name() == Some(name));
     let Some(form) = named()
         .find(|form| is_complete(form, fields))

@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 
 use dqlite_proto::framing::HANDSHAKE;
 use dqlite_proto::{
-    AnyRequest, Bytes, Failure, Header, Limits, NodeInfo, ParamsRef, Request, RequestKind,
-    Response, ResponseKind, message, reply_matching, rows,
+    Bytes, Failure, Header, Limits, NodeInfo, ParamsRef, Request, RequestKind, Response,
+    ResponseKind, message, reply_matching, rows,
 };
 
 pub use answer::Answer;
@@ -109,13 +109,6 @@ impl RawClient {
     /// Sends requests in one write.
     pub fn send(&mut self, requests: &[Request<'_>]) -> io::Result<()> {
         self.send_bytes(&encode(requests))
-    }
-
-    /// Sends a request that may be an extension.
-    pub fn send_any(&mut self, request: &AnyRequest<'_>) -> io::Result<()> {
-        let mut bytes = Vec::new();
-        request.encode(0, &mut bytes).map_err(io::Error::other)?;
-        self.send_bytes(&bytes)
     }
 
     /// Sends a message with any header and body. If the connection is broken, the answer tells.

@@ -9,7 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use dqlite_client::admin::blocking::{Admin, NodeConnection};
-use dqlite_client::proto::AnyRequest;
+use dqlite_client::proto::Request;
 use dqlite_client::{Address, Config};
 use dqlite_control::{Role, State};
 use serde::Deserialize;
@@ -132,7 +132,7 @@ impl Turn {
 
     fn set_weight(&self, weight: u64) -> dqlite_client::Result<()> {
         let mut own = NodeConnection::open(&self.config, &self.config.hosts[0], deadline())?;
-        own.request(&AnyRequest::Weight { weight }, deadline())
+        own.request(&Request::Weight { weight }, deadline())
             .map(drop)
     }
 }

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use dqlite::Node;
 use dqlite_proto::batch::{StatementReply, push_statement};
-use dqlite_proto::{AnyRequest, Bytes, Code, Params, ParamsRef, Request, Response, ValueRef};
+use dqlite_proto::{Bytes, Code, Params, ParamsRef, Request, Response, ValueRef};
 use dqlite_testkit::cluster::await_that;
 use dqlite_testkit::ports;
 use dqlite_testkit::raw_client::{RawClient, Reply, exec, query};
@@ -287,10 +287,10 @@ fn results(reply: &Reply) -> Vec<StatementReply> {
 /// Runs a whole transaction as a client does, and describes its results.
 fn run_batch(raw: &mut RawClient, statements: &[&str]) -> String {
     let tuple = batch(statements);
-    let request = AnyRequest::Batch {
+    let request = Request::Batch {
         statements: tuple.as_ref(),
     };
-    raw.send_any(&request).unwrap();
+    raw.send(&[request]).unwrap();
     let results = results(&raw.reply().unwrap());
     let described = results.into_iter().map(|result| match result.rows {
         Some(rows) => format!("{rows:?} {}", result.last_insert_id),
@@ -465,7 +465,7 @@ fn transactions_of_several_clients_share_a_commit() {
         holder.run("BEGIN IMMEDIATE").unwrap();
         let before = served.counted("requests");
         for client in &mut clients {
-            client.send_any(&AnyRequest::Batch { statements }).unwrap();
+            client.send(&[Request::Batch { statements }]).unwrap();
         }
         served.await_count("requests", before + 8);
         holder.run("COMMIT").unwrap();

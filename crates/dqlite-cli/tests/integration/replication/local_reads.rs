@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use dqlite_proto::{AnyRequest, Code, LogPosition, Request, RequestKind, Response, Value};
+use dqlite_proto::{Code, LogPosition, Request, RequestKind, Response, Value};
 use dqlite_testkit::cluster::Cluster;
 use dqlite_testkit::raw_client::{Answer, RawClient, query};
 
@@ -40,12 +40,12 @@ fn position(
     timeout: Duration,
 ) -> Result<Position, Code> {
     let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap();
-    let request = AnyRequest::Position {
+    let request = Request::Position {
         index,
         max_age_ms: millis(max_age),
         timeout_ms: millis(timeout),
     };
-    client.send_any(&request).unwrap();
+    client.send(&[request]).unwrap();
     let reply = client.reply().unwrap();
     if let Some(failure) = reply.failure() {
         return Err(failure.code);

@@ -6,7 +6,7 @@
 )]
 
 use dqlite_proto::session_state::{ABSENT, COMMITTED, Counters, Question, SessionState, UNKNOWN};
-use dqlite_proto::{AnyRequest, Code, ResponseKind, Value};
+use dqlite_proto::{Code, Request, ResponseKind, Value};
 use dqlite_testkit::cluster::{Cluster, await_that};
 use dqlite_testkit::raw_client::{Answer, RawClient, exec, query};
 
@@ -22,7 +22,7 @@ impl Resumed {
     fn open(address: &str, counters: Option<Counters>) -> Self {
         let [present, last_insert_id, changes, total_changes] =
             counters.map_or_default(Counters::to_words);
-        let resume = AnyRequest::Resume {
+        let resume = Request::Resume {
             present,
             last_insert_id,
             changes,
@@ -31,7 +31,7 @@ impl Resumed {
 
         await_that("a leader that knows its cluster", || {
             let mut client = RawClient::open(address, "app").map_err(drop)?;
-            client.send_any(&resume).unwrap();
+            client.send(&[resume]).unwrap();
             let (header, body) = client.message().unwrap();
             let state = SessionState::decode(header, &body).map_err(drop)?;
             (state.leadership.cluster != 0)
@@ -64,7 +64,7 @@ impl Resumed {
     }
 
     fn ask(&mut self, question: Question) -> Answer {
-        self.client.send_any(&question.to_request()).unwrap();
+        self.client.send(&[question.to_request()]).unwrap();
         self.answer()
     }
 

@@ -4,7 +4,7 @@
 
 use dqlite::blocking::Connection;
 use dqlite::{Batch, Config, Error, Outcome, Policy};
-use dqlite_proto::{AnyRequest, Code, Failure, ParamsRef, Request};
+use dqlite_proto::{Code, Failure, ParamsRef, Request};
 use dqlite_testkit::Cluster;
 use dqlite_testkit::raw_client::{Answer, RawClient};
 use dqlite_testkit::stock_cluster::{StockNode, StockOptions};
@@ -311,7 +311,7 @@ fn statement_after_a_failed_prepare_gets_its_failure_and_later_ones_its_text() {
         |client| client.query("SELECT 1"),
         |client| {
             let statements = ParamsRef::NONE;
-            client.send_any(&AnyRequest::Batch { statements }).unwrap();
+            client.send(&[Request::Batch { statements }]).unwrap();
             client.answer()
         },
     ];

@@ -8,7 +8,7 @@ use std::fmt;
 use std::io::Read;
 use std::time::{Duration, Instant};
 
-use dqlite_proto::{AnyRequest, Code, File, Metadata, NodeInfo, Request, Response, Role};
+use dqlite_proto::{Code, File, Metadata, NodeInfo, Request, Response, Role};
 
 use super::Io;
 use super::mode::{self, Link, calls};
@@ -200,7 +200,7 @@ impl Admin {
         /// of each of its clients fails with [`Code::CANTOPEN`].
         pub async fn drop_database(&mut self, name: &str) -> Result<bool> {
             match self
-                .change_through_leader(&AnyRequest::DropDatabase { name })
+                .change_through_leader(&Request::DropDatabase { name })
                 .await
             {
                 Ok(()) => Ok(true),
@@ -217,7 +217,7 @@ impl Admin {
             name: &str,
             existing: IfExists,
         ) -> Result<()> {
-            let request = AnyRequest::CopyDatabase {
+            let request = Request::CopyDatabase {
                 source,
                 name,
                 replace: existing.to_wire(),
@@ -234,20 +234,20 @@ impl Admin {
         #[doc(hidden)]
         pub async fn revoke(&mut self, name: &str, revokes: bool) -> Result<()> {
             let undo = (!revokes).into();
-            self.change_through_leader(&AnyRequest::Revoke { name, undo })
+            self.change_through_leader(&Request::Revoke { name, undo })
                 .await
         }
 
         /// For `dqlite archive forget`.
         #[doc(hidden)]
         pub async fn forget_archive(&mut self) -> Result<()> {
-            self.change_through_leader(&AnyRequest::ForgetArchive).await
+            self.change_through_leader(&Request::ForgetArchive).await
         }
 
         /// For `dqlite archive claim`.
         #[doc(hidden)]
         pub async fn claim_archive(&mut self) -> Result<()> {
-            self.change_through_leader(&AnyRequest::ClaimArchive).await
+            self.change_through_leader(&Request::ClaimArchive).await
         }
 
         /// Makes a SQLite file of `bytes` the content of a database, atomically. The file needs
@@ -285,15 +285,13 @@ impl Admin {
 
     async fn list(&mut self) -> Result<Vec<DatabaseInfo>> {
         let deadline = clock::after(self.config.connect_timeout);
-        let (response, from) = self
-            .demand_of_leader(&AnyRequest::Databases, deadline)
-            .await?;
+        let (response, from) = self.ask_leader(&Request::Databases, deadline).await?;
         databases::list(response, &from)
     }
 
     async fn list_from(&self, address: &str) -> Result<Vec<DatabaseInfo>> {
         let (mut node, deadline) = self.connect(address).await?;
-        let request = AnyRequest::Databases;
+        let request = Request::Databases;
         databases::list(node.demand(&self.io, &request, deadline).await?, address)
     }
 
@@ -332,10 +330,10 @@ impl Admin {
     }
 
     /// Repeats the request while nodes refuse it because they do not lead.
-    async fn change_through_leader(&mut self, request: &AnyRequest<'_>) -> Result<()> {
+    async fn change_through_leader(&mut self, request: &Request<'_>) -> Result<()> {
         let deadline = clock::after(self.config.timeout);
         loop {
-            match self.demand_of_leader(request, deadline).await {
+            match self.ask_leader(request, deadline).await {
                 Ok((response, from)) => return reply::empty(&response, &from),
                 Err(error)
                     if error.code() == Some(Code::NOT_LEADER)
@@ -352,15 +350,6 @@ impl Admin {
     async fn ask_leader(
         &mut self,
         request: &Request<'_>,
-        deadline: Instant,
-    ) -> Result<(Response, String)> {
-        self.demand_of_leader(&request.to_any(), deadline).await
-    }
-
-    /// Sends the leader a request that not every node supports.
-    async fn demand_of_leader(
-        &mut self,
-        request: &AnyRequest<'_>,
         deadline: Instant,
     ) -> Result<(Response, String)> {
         let mut known = self.link.take();
@@ -386,7 +375,7 @@ impl Admin {
 
     async fn ask_node(&self, address: &str, request: &Request<'_>) -> Result<Response> {
         let (mut node, deadline) = self.connect(address).await?;
-        node.ask(&self.io, &request.to_any(), deadline).await
+        node.ask(&self.io, request, deadline).await
     }
 
     /// Connects to one node. Also returns the deadline of a request to it.

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use dqlite_proto::{AnyRequest, Metadata, Request, Response};
+use dqlite_proto::{Metadata, Request, Response};
 
 use super::Io;
 use super::mode::{Link, calls};
@@ -36,7 +36,7 @@ impl NodeConnection {
 
         /// The metadata of the node.
         pub async fn describe(&mut self, deadline: Instant) -> Result<Metadata> {
-            let request = Request::describe().to_any();
+            let request = Request::describe();
             let response = self.ask(&Io::new(), &request, deadline).await?;
             reply::metadata(&response, self.0.address().as_str())
         }
@@ -57,7 +57,7 @@ impl NodeConnection {
         /// checks of [`Admin`](super::Admin).
         pub async fn request(
             &mut self,
-            request: &AnyRequest<'_>,
+            request: &Request<'_>,
             deadline: Instant,
         ) -> Result<Option<Response>> {
             self.ask_if_supported(&Io::new(), request, deadline).await
@@ -67,7 +67,7 @@ impl NodeConnection {
     pub(super) async fn ask(
         &mut self,
         io: &Io,
-        request: &AnyRequest<'_>,
+        request: &Request<'_>,
         deadline: Instant,
     ) -> Result<Response> {
         let address = self.0.address().to_string();
@@ -79,7 +79,7 @@ impl NodeConnection {
     pub(super) async fn demand(
         &mut self,
         io: &Io,
-        request: &AnyRequest<'_>,
+        request: &Request<'_>,
         deadline: Instant,
     ) -> Result<Response> {
         let response = self.ask_if_supported(io, request, deadline).await?;
@@ -89,14 +89,14 @@ impl NodeConnection {
     async fn ask_if_supported(
         &mut self,
         io: &Io,
-        request: &AnyRequest<'_>,
+        request: &Request<'_>,
         deadline: Instant,
     ) -> Result<Option<Response>> {
         let is_supported = |link: &Link| link.session().capabilities().supports(request.kind());
         if !is_supported(&self.0) {
             // The reply announces the capabilities.
             let id = dqlite_proto::SIZED_TEXT_CLIENT;
-            self.ask(io, &AnyRequest::Client { id }, deadline).await?;
+            self.ask(io, &Request::Client { id }, deadline).await?;
         }
         if !is_supported(&self.0) {
             return Ok(None);
@@ -105,9 +105,9 @@ impl NodeConnection {
     }
 
     async fn ask_view(&mut self, io: &Io, deadline: Instant) -> Result<NodeView> {
-        let leader = self.ask(io, &AnyRequest::Leader, deadline).await;
+        let leader = self.ask(io, &Request::Leader, deadline).await;
         let leader = reply::known_leader(leader, self.0.address().as_str())?;
-        let members = self.ask(io, &Request::cluster().to_any(), deadline).await?;
+        let members = self.ask(io, &Request::cluster(), deadline).await?;
         let members = reply::members(members, self.0.address().as_str())?;
         Ok(NodeView { leader, members })
     }
@@ -119,7 +119,7 @@ impl NodeConnection {
         deadline: Instant,
     ) -> Result<Option<String>> {
         let commit_timeout_ms = u64::try_from(commit_timeout.as_millis()).unwrap_or(u64::MAX);
-        let request = AnyRequest::Status { commit_timeout_ms };
+        let request = Request::Status { commit_timeout_ms };
         let response = self.ask_if_supported(io, &request, deadline).await?;
         let status = response.map(|response| reply::status(&response, self.0.address().as_str()));
         status.transpose()

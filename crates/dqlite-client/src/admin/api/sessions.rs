@@ -1,7 +1,7 @@
 //! The calls that list and end the sessions of nodes.
 
 use dqlite_proto::activity::{self, Item, SessionInfo, StatementInfo};
-use dqlite_proto::{AnyRequest, Request, Response};
+use dqlite_proto::{Request, Response};
 
 use super::super::mode::calls;
 use super::Admin;
@@ -15,7 +15,7 @@ impl Admin {
         pub async fn sessions(&self) -> Result<Vec<SessionInfo>> {
             let mut answers = Vec::new();
             for address in self.find_members().await? {
-                answers.push(self.items(&address, &AnyRequest::Sessions).await);
+                answers.push(self.items(&address, &Request::Sessions).await);
             }
             if answers.iter().any(Result::is_ok) {
                 answers.retain(Result::is_ok);
@@ -25,13 +25,13 @@ impl Admin {
 
         /// The sessions of the node at `address`. The holders of write locks come first.
         pub async fn sessions_from(&self, address: &str) -> Result<Vec<SessionInfo>> {
-            self.items(address, &AnyRequest::Sessions).await
+            self.items(address, &Request::Sessions).await
         }
 
         /// The totals of the statements of the node at `address`.
         #[doc(hidden)]
         pub async fn statements_from(&self, address: &str) -> Result<Vec<StatementInfo>> {
-            self.items(address, &AnyRequest::Statements).await
+            self.items(address, &Request::Statements).await
         }
 
         /// Sends END_SESSION to the node at `address`; `None` if it has no such session.
@@ -42,7 +42,7 @@ impl Admin {
             id: u64,
             kills: bool,
         ) -> Result<Option<bool>> {
-            let request = AnyRequest::EndSession {
+            let request = Request::EndSession {
                 id,
                 kill: kills.into(),
             };
@@ -76,7 +76,7 @@ impl Admin {
         Err(failure)
     }
 
-    async fn items<T: Item>(&self, address: &str, request: &AnyRequest<'_>) -> Result<Vec<T>> {
+    async fn items<T: Item>(&self, address: &str, request: &Request<'_>) -> Result<Vec<T>> {
         let (mut node, deadline) = self.connect(address).await?;
         let response: Response = node.demand(&self.io, request, deadline).await?;
         activity::decode(&response).ok_or_else(|| unexpected(address))

@@ -104,7 +104,7 @@ impl<D: Driver> ConnectionCore<D> {
         if !session.capabilities().supports(RequestKind::WAIT) {
             return Ok(None);
         }
-        let ticket = session.queue_any(&wait.request())?;
+        let ticket = session.queue(&wait.request())?;
         let mut request = WaitRequest { address, ticket };
         self.driver.run(&mut request, deadline).await.map(Some)
     }

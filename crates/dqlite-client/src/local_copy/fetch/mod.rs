@@ -126,7 +126,7 @@ impl CopyRequest {
         let mut link = leader::blocking::connect(&self.config, address, until, &mut *interrupt)?;
         let text = link.address().to_string();
         let mut ask = |request: &Request<'_>| {
-            let mut ask = SingleRequest::start(link.session_mut(), &request.to_any(), &text)?;
+            let mut ask = SingleRequest::start(link.session_mut(), request, &text)?;
             nonblocking::run(&mut link, &mut ask, until, &mut *interrupt)
         };
         let view = NodeView {

@@ -2,7 +2,7 @@
 
 use dqlite_proto::outcome::{self, Effect, RequestContext};
 use dqlite_proto::session::Doubt;
-use dqlite_proto::{AnyRequest, Event, Request, Response, RowsFrame, Session, Ticket};
+use dqlite_proto::{Event, Request, Response, RowsFrame, Session, Ticket};
 
 use super::plan::{Plan, Route};
 use super::{ExecResult, StatementResult};
@@ -28,12 +28,12 @@ impl<'s> Plan<'s> {
 
         let request = match self.route {
             Route::Text | Route::TextAndPrepare => self.statement.request(None, &self.params),
-            Route::Prepare { .. } => AnyRequest::Prepare { sql: self.sql() },
+            Route::Prepare { .. } => Request::Prepare { sql: self.sql() },
             Route::Run(id) => self.statement.request(Some(id), &self.params),
         };
         let ticket = match self.consistency {
             Consistency::Linearizable => session.queue_linearizable(&request),
-            _ => session.queue_any(&request),
+            _ => session.queue(&request),
         }?;
 
         let preparing = matches!(self.route, Route::Prepare { .. });
@@ -173,7 +173,7 @@ impl<'s> RunningStatement<'s> {
             self.prepared = Some(statement);
         }
         let plan = &self.plan;
-        let queued = session.queue_any(&plan.statement.request(Some(statement), &plan.params));
+        let queued = session.queue(&plan.statement.request(Some(statement), &plan.params));
         self.forget(session);
         self.ticket = queued?;
         self.preparing = false;

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use dqlite_client::blocking::Connection;
 use dqlite_client::proto::session_state::{ABSENT, Counters, Leadership, SessionState, UNKNOWN};
-use dqlite_client::proto::{AnyRequest, Capabilities, Request, RequestKind, Response};
+use dqlite_client::proto::{Capabilities, Request, RequestKind, Response};
 use dqlite_client::{Code, ErrorKind, Outcome, Retry, connect};
 use dqlite_testkit::fake_server::{Act, Call, FakeServer, rows};
 
@@ -41,7 +41,7 @@ fn node(fatal: &'static str, mishap: Act, answers: Vec<Act>) -> FakeServer {
 
     let mut answers = answers.into_iter();
     server.on_extension(move |connection, request| match request {
-        AnyRequest::Resume { .. } => {
+        Request::Resume { .. } => {
             let mut numbers = numbers.lock().expect("no panic");
             state(*numbers.entry(connection).or_insert(0))
         }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::support::{config, modern, runtime};
 use dqlite_client::blocking::Connection;
-use dqlite_client::proto::{AnyRequest, LOCAL_SESSION, LogPosition, Request, Response};
+use dqlite_client::proto::{LOCAL_SESSION, LogPosition, Request, Response};
 use dqlite_client::{Code, Config, Consistency, ErrorKind, Retry, connect};
 use dqlite_testkit::fake_server::{Act, Call, EARLY_NODE, FakeServer};
 
@@ -39,7 +39,7 @@ fn of_our_node(call: &Call<'_>) -> Act {
 /// Answers POSITION. `applied` gets the number of the connection and the position that it needs.
 fn report_positions(server: &FakeServer, applied: impl Fn(usize, u64) -> u64 + Send + 'static) {
     server.on_extension(move |connection, request| {
-        let AnyRequest::Position { index, .. } = request else {
+        let Request::Position { index, .. } = request else {
             return Act::close();
         };
         let index = applied(connection, index);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dqlite_client::admin::sum_statements;
 use dqlite_health::{describe_session, describe_statement};
-use dqlite_proto::AnyRequest;
+use dqlite_proto::Request;
 use dqlite_proto::activity::{self, Item, SessionInfo, StatementInfo};
 use serde_json::{Value, json};
 use tokio::task::{JoinSet, spawn_blocking};
@@ -50,15 +50,12 @@ pub(super) async fn gather(node: &Arc<NodeContext>) -> Option<Value> {
 
 async fn ask(node: &NodeContext, address: &str) -> MemberActivity {
     let mut peer = PeerClient::connect(&node.security, address, ANSWER_TIMEOUT).await?;
-    let sessions = list(&mut peer, &AnyRequest::Sessions).await?;
-    let statements = list(&mut peer, &AnyRequest::Statements).await?;
+    let sessions = list(&mut peer, &Request::Sessions).await?;
+    let statements = list(&mut peer, &Request::Statements).await?;
     Ok((sessions, statements))
 }
 
-async fn list<T: Item>(
-    peer: &mut PeerClient,
-    request: &AnyRequest<'_>,
-) -> Result<Vec<T>, PeerError> {
+async fn list<T: Item>(peer: &mut PeerClient, request: &Request<'_>) -> Result<Vec<T>, PeerError> {
     let Some(reply) = peer.call_if_supported(request, Duration::ZERO).await? else {
         return Err(io::Error::other("its version lists no sessions").into());
     };

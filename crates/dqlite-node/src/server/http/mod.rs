@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use dqlite_control::State;
 use dqlite_http::{Access, Control, Follower, Host, Leader, Listener, Serve, Service};
-use dqlite_proto::AnyRequest;
+use dqlite_proto::Request;
 use dqlite_proto::database_name::check_database;
 use dqlite_tls::{Files, Peer, Revocations, Tls};
 use parking_lot::Mutex;
@@ -59,7 +59,7 @@ pub(super) fn listen(
 pub(super) fn answer(
     shared: &Arc<Shared>,
     channel: &Arc<Channel>,
-    request: &AnyRequest<'_>,
+    request: &Request<'_>,
 ) -> Result<(), Closed> {
     let link: Arc<dyn Follower> = Arc::new(RelayLink::new(shared, channel).ok_or(Closed)?);
     match service(shared) {

@@ -4,7 +4,7 @@ use std::os::fd::{AsFd as _, BorrowedFd};
 use std::sync::Arc;
 
 use dqlite_http::{Follower, Presence};
-use dqlite_proto::{AnyRequest, Response};
+use dqlite_proto::{Request, Response};
 
 use crate::channel::{Channel, ChannelSettings, has_ended};
 use crate::server::Shared;
@@ -49,7 +49,7 @@ impl Follower for RelayLink {
         self.socket.as_fd()
     }
 
-    fn take_pipeline(&self, accept: &mut dyn FnMut(&AnyRequest<'_>)) {
+    fn take_pipeline(&self, accept: &mut dyn FnMut(&Request<'_>)) {
         self.channel.take_pipeline(accept);
     }
 }

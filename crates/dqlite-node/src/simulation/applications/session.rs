@@ -8,7 +8,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use dqlite_client::coordination::calls::{Action, Finish, Statement, Trouble};
 use dqlite_client::coordination::holder::Holder;
 use dqlite_proto::wait::{Wait, Waited};
-use dqlite_proto::{AnyRequest, Code};
+use dqlite_proto::{Code, Request};
 use dqlite_store::rusqlite::functions::FunctionFlags;
 use dqlite_store::rusqlite::types::{FromSql, Value};
 use dqlite_store::rusqlite::{self, ToSql};
@@ -223,7 +223,7 @@ impl Session<'_> {
     /// Gives the session up if its node does not reach the position soon.
     pub(super) async fn wait_for_position(&self, text: &str) -> Result<(), Lost> {
         let wait = Wait::for_position(text.parse().expect("a position"), TTL);
-        let AnyRequest::Wait { index, timeout_ms } = wait.request() else {
+        let Request::Wait { index, timeout_ms } = wait.request() else {
             unreachable!("a wait is a WAIT");
         };
         let deadline = self.environment.now() + Duration::from_millis(timeout_ms);

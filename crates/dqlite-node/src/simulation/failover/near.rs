@@ -2,7 +2,7 @@
 //!
 //! [`fresh`](crate::simulation::fresh) has the reads under a permit, and those in a scope.
 
-use dqlite_proto::AnyRequest;
+use dqlite_proto::Request;
 use dqlite_proto::fresh::Moved;
 
 use super::program::LAST_ROW;
@@ -18,7 +18,7 @@ pub(super) enum Reads {
 
 impl Reads {
     /// Returns `None` unless the request is a MOVE or a REPEAT.
-    pub(super) fn of(request: &AnyRequest<'_>) -> Option<Self> {
+    pub(super) fn of(request: &Request<'_>) -> Option<Self> {
         let moved = Moved::of(request)?;
         let has_read = !moved.has_queries || moved.steps.iter().any(|it| it.sql == LAST_ROW);
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use dqlite_proto::encoding::WORD;
 use dqlite_proto::fresh::evidence_reply;
 use dqlite_proto::session_state::{ABSENT, Counters, Leadership, Question, SessionState, UNKNOWN};
-use dqlite_proto::{AnyRequest, Code, FRESH_SESSION, Failure, Header, Response, TransactionStatus};
+use dqlite_proto::{Code, FRESH_SESSION, Failure, Header, Response, TransactionStatus};
 use dqlite_store::rusqlite::{self, ErrorCode};
 use dqlite_store::{Access, Connection, Error, PendingCommit, Receipt};
 
@@ -590,15 +590,15 @@ fn decode(mut bytes: &[u8]) -> Vec<Request> {
         let (body, rest) = rest.split_at(header.words as usize * WORD);
         bytes = rest;
 
-        let request = AnyRequest::decode(header, body).expect("a valid request");
+        let request = dqlite_proto::Request::decode(header, body).expect("a valid request");
         requests.push(match request {
-            AnyRequest::Open { flags, .. } => Request::Open {
+            dqlite_proto::Request::Open { flags, .. } => Request::Open {
                 is_near: flags == FRESH_SESSION,
             },
-            AnyRequest::Evidence => Request::Evidence,
+            dqlite_proto::Request::Evidence => Request::Evidence,
             _ if let Some(reads) = Reads::of(&request) => Request::Move(reads),
-            AnyRequest::Resume { .. } => Request::Resume,
-            AnyRequest::ExecSql { sql, .. } => Request::Statement(sql.to_owned()),
+            dqlite_proto::Request::Resume { .. } => Request::Resume,
+            dqlite_proto::Request::ExecSql { sql, .. } => Request::Statement(sql.to_owned()),
             _ => Request::Question(Question::of(&request).expect("no other request is sent")),
         });
     }

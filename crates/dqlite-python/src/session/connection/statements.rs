@@ -51,7 +51,7 @@ impl PendingStatement {
         if barrier {
             session.queue_linearizable(&request)
         } else {
-            session.queue_any(&request)
+            session.queue(&request)
         }
     }
 }

@@ -19,7 +19,7 @@ use dqlite_proto::outcome::{self, RequestContext};
 use dqlite_proto::session::{NearTransaction, Route};
 use dqlite_proto::sql::StatementKind;
 use dqlite_proto::{
-    AnyRequest, Failure, Outcome, ParamsRef, Progress, Response, Session, Successor, Ticket,
+    Failure, Outcome, ParamsRef, Progress, Request, Response, Session, Successor, Ticket,
 };
 
 use super::connection::Connection;
@@ -536,7 +536,7 @@ impl World {
 
 fn queue(session: &mut Session, sql: &str) -> Ticket {
     let params = ParamsRef::NONE;
-    let queued = session.queue_any(&AnyRequest::ExecSql { sql, params });
+    let queued = session.queue(&Request::ExecSql { sql, params });
     queued.expect("a live session takes a statement")
 }
 
