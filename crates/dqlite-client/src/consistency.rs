@@ -45,9 +45,8 @@ pub enum Consistency {
 }
 
 impl Consistency {
-    /// All levels but [`Fresh`](Self::Fresh). Programs may rely on the length of this array.
-    pub const ALL: [Self; 3] = [Self::Leader, Self::Linearizable, Self::Local];
-    const NAMED: [Self; 4] = [Self::Leader, Self::Linearizable, Self::Local, Self::Fresh];
+    /// All levels.
+    pub const ALL: [Self; 4] = [Self::Leader, Self::Linearizable, Self::Local, Self::Fresh];
 
     /// The name in URLs and environment variables.
     pub const fn name(self) -> &'static str {
@@ -70,9 +69,9 @@ impl FromStr for Consistency {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let found = Self::NAMED.into_iter().find(|level| level.name() == text);
+        let found = Self::ALL.into_iter().find(|level| level.name() == text);
         found.ok_or_else(|| {
-            let known = Self::NAMED.map(Self::name).join(", ");
+            let known = Self::ALL.map(Self::name).join(", ");
             format!("consistency must be one of {known}, got {text:?}")
         })
     }
