@@ -220,7 +220,7 @@ class Call:
 
 @final
 class Decider:
-    """The decisions of one connection; ``dqlite_client::decider`` has the documentation."""
+    """The decisions of one connection; ``dqlite_client::internal::decider`` explains them."""
 
     def __new__(cls, config: Config) -> Decider: ...
     def route(

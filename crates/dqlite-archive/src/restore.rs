@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 
-use dqlite_client::platform::FileExt as _;
+use dqlite_client::internal::platform::FileExt as _;
 use std::thread;
 use std::time::{Duration, Instant};
 

@@ -6,7 +6,7 @@ use std::io::{self, BufReader, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use dqlite_client::platform::{self, FileExt as _};
+use dqlite_client::internal::platform::{self, FileExt as _};
 
 use crate::archive::Archive;
 use crate::capture::{PAGE_BYTES, page_hash};

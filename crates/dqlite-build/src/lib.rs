@@ -1,6 +1,8 @@
 //! Finds the static libraries that dqlite links, and the [`Sources`] of the executable, for build
 //! scripts.
 //!
+//! This is an internal crate. It has no interface for programs, and may change in any version.
+//!
 //! The libraries come from Debian's `-dev` packages. The file `packages.lock` pins each package by
 //! its version and SHA-256. The first of these places that has a library is used:
 //!

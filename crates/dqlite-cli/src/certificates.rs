@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use dqlite_client::Address;
+use dqlite_client::internal::platform;
 use dqlite_client::internal::whole_file::{self, Limit};
-use dqlite_client::platform;
-use dqlite_client::tls::{Files, Identity, NewCredential};
+use dqlite_client::tls::internal::NewCredential;
+use dqlite_client::tls::{Files, Identity};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose as Usage, IsCa, Issuer, KeyPair, KeyUsagePurpose,

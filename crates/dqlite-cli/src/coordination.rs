@@ -1,10 +1,10 @@
 //! Reads and changes the jobs and leases of a database, for operators. Reading migrates no table.
 
 use dqlite_client::blocking::Connection;
-use dqlite_client::coordination::calls::Trouble;
-use dqlite_client::coordination::lease;
-use dqlite_client::coordination::queue::listing::{self, time};
-use dqlite_client::coordination::queue::statistics;
+use dqlite_client::internal::coordination::calls::Trouble;
+use dqlite_client::internal::coordination::lease;
+use dqlite_client::internal::coordination::queue::listing::{self, time};
+use dqlite_client::internal::coordination::queue::statistics;
 use dqlite_client::{Row, ToParam, params};
 use dqlite_proto::Value;
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use crate::error::{Error, Result};
-use crate::secrets::redacted;
+use crate::support::secrets::redacted;
 use crate::support::whole_file::{self, Limit};
 
 /// The port of an address that has none.

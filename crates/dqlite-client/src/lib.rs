@@ -71,19 +71,18 @@ pub mod changes;
 pub mod config;
 mod connection;
 mod consistency;
-#[doc(hidden)]
-pub mod coordination;
-#[doc(hidden)]
-pub mod decider;
+mod coordination;
+mod decider;
 mod discovery;
 pub mod error;
 pub mod function;
 mod integrations;
+#[doc(hidden)]
+pub mod internal;
 mod leader;
 pub mod local_copy;
 mod mode;
-#[doc(hidden)]
-pub mod platform;
+mod platform;
 pub mod pool;
 mod statement;
 mod support;
@@ -183,45 +182,3 @@ pub use transport::dialer;
 pub use types::convert::Json;
 pub use types::convert::{self, ColumnType, FromRow, FromValue, ToParam};
 pub use types::row::{self, Row};
-
-// Internals that other crates of this project use. Existing programs may use these paths, too.
-#[cfg(feature = "yaml")]
-#[doc(hidden)]
-pub use discovery::info_yaml;
-#[doc(hidden)]
-pub use discovery::search;
-#[doc(hidden)]
-pub use dqlite_proto::internal::name_patterns;
-#[cfg(feature = "tokio")]
-#[doc(hidden)]
-pub use integrations::driver;
-#[doc(hidden)]
-pub use support::{backoff, circuit_breaker, secrets};
-#[doc(hidden)]
-pub use transport::security::answered_in_tls;
-
-/// Internals that other crates of this project use. They can change in any version.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::support::{duration, whole_file};
-    pub use crate::transport::retransmission::Retransmissions;
-    #[cfg(feature = "tokio")]
-    pub use crate::transport::source::connect_from;
-    pub use crate::transport::source::is_own_address;
-}
-
-/// Non-blocking connections for callers with their own event loop.
-#[doc(hidden)]
-pub mod fd {
-    pub use crate::leader::blocking::dial;
-    pub use crate::statement::many::{Executions, Grouping, Refusal};
-    pub use crate::statement::parse::{Form, Statement};
-    pub use crate::statement::prepared_cache::{Advice, Cache, finalize};
-    pub use crate::transport::exchange::{
-        INTERRUPT_TIMEOUT, SLOW_READER_HINT, interrupt, interrupt_timeout,
-    };
-    pub use crate::transport::nonblocking::{
-        Closer, Filled, Interrupt, Link, Ready, never, wait, wait_or, wait_with,
-    };
-    pub use crate::transport::silence::{MIN_SILENCE, SILENCE_TIMEOUT};
-}

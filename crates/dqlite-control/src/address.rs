@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use dqlite_client::Address;
-use dqlite_client::secrets::redacted;
+use dqlite_client::internal::secrets::redacted;
 
 /// Checks an address that others connect to. The result can be compared.
 pub fn advertised(text: &str) -> Result<String, String> {

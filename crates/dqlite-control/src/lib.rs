@@ -1,5 +1,8 @@
 //! What a dqlite node and the application that started it agree on: options and messages.
 //!
+//! This is an internal crate. Programs use only the types that the calls of the crate `dqlite` take
+//! and return, such as [`State`]. The rest may change in any version.
+//!
 //! The application describes a node by options, checks them, starts the process `dqlite node` and
 //! sends them. The process checks them again, runs the node and reports every change as an event.
 //! Both sides use this crate, so an option or an event is defined in one place.
@@ -40,11 +43,9 @@ pub const VERSION: u32 = 1;
 pub const LINE_BYTES_MAX: usize = 1 << 20;
 
 /// The code of [`FromNode::Fatal`] for damaged data that no other voter has.
-#[doc(hidden)]
 pub const NEEDS_RECOVERY: &str = "needs_recovery";
 
 /// The error for the start of a node on macOS or Windows.
-#[doc(hidden)]
 pub const NODES_NEED_LINUX: &str = "nodes run only on Linux, and dqlite is a client on this \
     system. Run the nodes in containers (`docker compose up` with dqlite's Compose file), in WSL 2 \
     or on Linux machines, and connect to them with a URL such as dqlite://127.0.0.1:9001/app";

@@ -6,7 +6,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use dqlite_proto::Failure;
-use dqlite_tls::{Peer, Revocations, Tls};
+use dqlite_tls::internal::Revocations;
+use dqlite_tls::{Peer, Tls};
 
 use crate::control::Control;
 use crate::session::Session;

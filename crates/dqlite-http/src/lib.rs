@@ -79,7 +79,6 @@ mod transport;
 
 pub use control::{Control, LockProbe, Presence};
 pub use follower::Follower;
-#[doc(hidden)]
 pub use fuzzing::check_body;
 pub use host::{Host, Leader, Serve};
 pub use limits::{LOCK_TIMEOUT, MAX_PIPELINE_BYTES};

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use dqlite_proto::database_name::check_database;
-use dqlite_tls::{Holder, Identity, Peer, Revocations, Rights, Tls};
+use dqlite_tls::internal::{Holder, Revocations, Rights};
+use dqlite_tls::{Identity, Peer, Tls};
 use hyper::StatusCode;
 use parking_lot::Mutex;
 

@@ -9,7 +9,8 @@
 
 use std::collections::BTreeMap;
 
-use dqlite_tls::{Facts, Holder, Revocations};
+use dqlite_tls::Facts;
+use dqlite_tls::internal::{Holder, Revocations};
 use serde::{Deserialize, Serialize};
 
 /// The number of changes of each name.

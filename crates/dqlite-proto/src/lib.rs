@@ -1,5 +1,8 @@
 //! The dqlite wire protocol: bytes and rules, no sockets, no clock.
 //!
+//! This is an internal crate. Programs use only the types that the client's calls take and return,
+//! such as [`ValueRef`]. The rest may change in any version.
+//!
 //! dqlite is SQLite replicated by raft. A client talks to the leader over one stream. This crate
 //! encodes requests, decodes replies and knows the rules of the protocol. It performs no I/O: the
 //! caller moves the bytes, blocking or not, and passes them to a [`Session`].

@@ -103,7 +103,6 @@ impl Columns {
     }
 
     /// The index of the last column with exactly this name.
-    #[doc(hidden)]
     pub fn last_position(&self, name: &str) -> Option<usize> {
         self.index.last(self.names.iter(), name.as_bytes())
     }

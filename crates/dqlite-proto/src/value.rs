@@ -4,15 +4,22 @@ use crate::decode_error::DecodeError;
 use crate::encoding::{self, Reader};
 
 /// The tag bytes (parameters) or nibbles (rows) in front of values.
-#[doc(hidden)]
 pub mod tag {
+    /// A signed integer.
     pub const INTEGER: u8 = 1;
+    /// A floating-point number.
     pub const FLOAT: u8 = 2;
+    /// Text that ends with NUL.
     pub const TEXT: u8 = 3;
+    /// Bytes after their length.
     pub const BLOB: u8 = 4;
+    /// NULL.
     pub const NULL: u8 = 5;
+    /// A time as an integer.
     pub const UNIX_TIME: u8 = 9;
+    /// A time as text.
     pub const ISO8601: u8 = 10;
+    /// A truth value as an integer.
     pub const BOOLEAN: u8 = 11;
     /// Text that is encoded like a blob, so it can contain NUL. Only our nodes know it.
     pub const SIZED_TEXT: u8 = 12;

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::ops::Deref;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use dqlite_client::fd::{self, Form};
+use dqlite_client::internal::fd::{self, Form};
 use dqlite_proto::outcome::RequestContext;
 use dqlite_proto::params::PARAMS_MAX;
 use dqlite_proto::session::Transaction;

@@ -11,13 +11,14 @@ use rustls::{
     SignatureScheme,
 };
 
+use crate::Facts;
 use crate::credential::{Rights, USAGE_DER};
+use crate::names::Holder;
 use crate::verifier::RecordingVerifier;
-use crate::{Facts, Holder};
 
 /// The certificates that a node refuses although they are valid.
-#[doc(hidden)]
 pub trait Revocations: fmt::Debug + Send + Sync {
+    /// Returns true if this certificate is revoked.
     fn contains(&self, holder: &Holder) -> bool;
 }
 

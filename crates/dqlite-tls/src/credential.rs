@@ -38,21 +38,22 @@ const DATABASE: &str = "dqlite:database:";
 const BACKDATING: Duration = Duration::from_hours(24);
 
 /// What a limited credential may do. It never administers the cluster.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rights {
     /// `None` stands for all databases.
     pub databases: Option<Vec<String>>,
+    /// False for a credential that only reads.
     pub may_write: bool,
 }
 
 /// The content of a new credential.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct NewCredential {
     /// The common name.
     pub name: String,
+    /// What it may do.
     pub rights: Rights,
+    /// How long it is valid.
     pub lifetime: Duration,
 }
 
@@ -67,6 +68,7 @@ pub(crate) struct Credential {
 }
 
 impl Rights {
+    /// Returns true if the credential may use this database.
     pub fn covers(&self, database: &str) -> bool {
         (self.databases.as_ref()).is_none_or(|names| names.iter().any(|name| name == database))
     }

@@ -1,5 +1,8 @@
 //! TLS: certificates, and encrypted connections with and without tokio.
 //!
+//! This is an internal crate. Programs use it as the module `tls` of the client, to configure their
+//! connections. The rest may change in any version.
+//!
 //! ```text
 //!   Files ──load──► Identity ──► handshake with a verifier that records its reason
 //!   (paths, PEM)    (checked)         │
@@ -34,7 +37,7 @@ mod peer_certificate;
 mod platform;
 mod secret;
 #[cfg(feature = "tokio")]
-pub mod stream;
+mod stream;
 mod url_options;
 mod verifier;
 
@@ -42,27 +45,30 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 pub use certificate::Facts;
-#[cfg(feature = "tokio")]
-#[doc(hidden)]
-pub use client_verifier::Revocations;
-#[doc(hidden)]
-pub use credential::{NewCredential, Rights};
 pub use error::TlsError;
 pub use files::{Files, MinVersion, Source};
 pub use identity::Identity;
-#[doc(hidden)]
-pub use names::Holder;
 pub use peer_certificate::Peer;
 pub use secret::{Secret, SecretSource};
 
 use files::Stamp;
 use url_options::Options;
 
-/// Internals that the client uses. They can change in any version.
+/// What the other crates of this project use beyond the manual. It can change in any version.
 #[doc(hidden)]
 pub mod internal {
+    #[cfg(feature = "tokio")]
+    pub use crate::client_verifier::Revocations;
+    pub use crate::credential::{NewCredential, Rights};
+    pub use crate::names::Holder;
     pub use crate::nonblocking::Channel;
     pub use crate::url_options::{Options, SecretOptions};
+
+    /// Encrypted connections with tokio, for clients and servers.
+    #[cfg(feature = "tokio")]
+    pub mod stream {
+        pub use crate::stream::*;
+    }
 }
 
 /// The interval in which a client checks its files for changes.

@@ -9,9 +9,9 @@ use crate::certificate::Facts;
 const SUFFIX_DIGITS: usize = 8;
 
 /// The certificate of a client, which may be a limited credential.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct Holder {
+    /// What the certificate says.
     pub facts: Facts,
     /// The name does not tell: any CA may sign `CN=app-20261230`.
     pub is_credential: bool,
@@ -40,7 +40,6 @@ impl Holder {
 impl Facts {
     /// Returns true if the pattern is the subject, the first common name or an alternative name of
     /// the certificate. For the certificate of a client, use [`Holder::is_named`].
-    #[doc(hidden)]
     pub fn is_named(&self, pattern: &str) -> bool {
         let is_common_name = |name: &str| name.eq_ignore_ascii_case(without_label(pattern));
         if self.subject.eq_ignore_ascii_case(pattern)

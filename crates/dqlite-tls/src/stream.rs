@@ -12,9 +12,10 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
+use crate::client_verifier::Revocations;
 use crate::identity::ClientCertificate;
 use crate::nonblocking::speaks_no_tls;
-use crate::{Identity, Peer, Revocations, TlsError};
+use crate::{Identity, Peer, TlsError};
 
 /// The read buffer size. The TLS library alone reads 4 KiB at a time.
 const READ_BYTES: usize = 64 << 10;
@@ -66,7 +67,6 @@ pub async fn accept_anybody(
 }
 
 /// The same on any stream whose first byte is that of a handshake.
-#[doc(hidden)]
 pub async fn accept_anybody_on<S: AsyncRead + AsyncWrite + Unpin>(
     identity: &Identity,
     stream: S,
@@ -77,7 +77,6 @@ pub async fn accept_anybody_on<S: AsyncRead + AsyncWrite + Unpin>(
 }
 
 /// The same on the port of a node, which must enforce the rights of a limited credential.
-#[doc(hidden)]
 pub async fn accept_for_node(
     (identity, revoked): (&Identity, Arc<dyn Revocations>),
     stream: TcpStream,
@@ -135,7 +134,6 @@ fn too_late() -> TlsError {
 impl Stream {
     /// The socket, the bytes that were read from it and are not decrypted yet, and the state of
     /// TLS. With them a node continues the connection without tokio.
-    #[doc(hidden)]
     pub fn into_parts(self) -> (TcpStream, Vec<u8>, rustls::Connection) {
         fn split<C: Into<rustls::Connection>>(
             (reader, tls): (BufReader<TcpStream>, C),
@@ -169,7 +167,6 @@ impl<S> Stream<S> {
     }
 
     /// The underlying socket, to be replaced by a duplicate.
-    #[doc(hidden)]
     pub fn socket_mut(&mut self) -> &mut S
     where
         S: AsyncRead,
@@ -178,7 +175,6 @@ impl<S> Stream<S> {
     }
 
     /// Returns true if data is buffered that was not read yet.
-    #[doc(hidden)]
     pub fn holds_bytes(&self) -> bool
     where
         S: AsyncRead,

@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::{env, io};
 
-use dqlite_client::platform;
+use dqlite_client::internal::platform;
 use dqlite_control::Tried;
 
 const NAME: &str = if cfg!(windows) {

@@ -149,25 +149,27 @@ pub mod control {
 }
 
 pub use crash_report::CrashReport;
-#[doc(hidden)]
-pub use dqlite_control::address::of_single_node as single_address;
 pub use dqlite_control::options::{
     Complaint, InitialState, LogLevel, OnDamage, TlsVersion, TrailingStrategy, TwoNode,
 };
 #[cfg(all(feature = "embedded", target_os = "linux"))]
 pub use embedded::embedded_executable;
-#[doc(hidden)]
-pub use embedding::place::{Place, stored_address};
 pub use embedding::{Embedded, Embedding};
 pub use log_line::LogLine;
 pub use node::Node;
 pub use node::builder::NodeBuilder;
 pub use node::commands::Changes;
 pub use node_error::NodeError;
-#[cfg(target_os = "linux")]
-#[doc(hidden)]
-pub use ownership::BorrowedDirectory;
 pub use shared_state::{EngineInfo, Event, Leader, Stopped};
-#[cfg(target_os = "linux")]
+
+/// What the other crates of this project use beyond the manual. It can change in any version.
 #[doc(hidden)]
-pub use shared_supervisor::supervise_shared;
+pub mod internal {
+    pub use dqlite_control::address::of_single_node as single_address;
+
+    pub use crate::embedding::place::{Place, stored_address};
+    #[cfg(target_os = "linux")]
+    pub use crate::ownership::BorrowedDirectory;
+    #[cfg(target_os = "linux")]
+    pub use crate::shared_supervisor::supervise_shared;
+}

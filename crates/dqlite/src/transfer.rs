@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use dqlite_client::Config;
-use dqlite_client::secrets::redacted;
+use dqlite_client::internal::secrets::redacted;
 use serde::Deserialize;
 
 use crate::executable::{self, REMOVED, install_command};

@@ -4,7 +4,7 @@ use std::ops::{Deref, DerefMut};
 use std::time::{Duration, Instant};
 
 use dqlite_client::Lease;
-use dqlite_client::driver::Session;
+use dqlite_client::internal::driver::Session;
 use sqlx_core::connection::{Connection, LogSettings};
 use sqlx_core::transaction::Transaction;
 use sqlx_core::{Error, Result};

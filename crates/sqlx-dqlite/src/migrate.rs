@@ -7,7 +7,7 @@
 
 use std::time::{Duration, Instant};
 
-use dqlite_client::driver::{RunningMigration, take_migration_lease};
+use dqlite_client::internal::driver::{RunningMigration, take_migration_lease};
 use futures_util::future::BoxFuture;
 use sqlx_core::Result;
 use sqlx_core::connection::Connection as _;
@@ -53,7 +53,7 @@ fn may_pass(error: &MigrateError) -> bool {
     let (MigrateError::Execute(error) | MigrateError::ExecuteMigration(error, _)) = error else {
         return false;
     };
-    client_error(error).is_some_and(dqlite_client::driver::may_pass)
+    client_error(error).is_some_and(dqlite_client::internal::driver::may_pass)
 }
 
 /// What the history says of a migration that no program runs.

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dqlite_client::platform;
+use dqlite_client::internal::platform;
 use parking_lot::Mutex;
 
 use super::{Deletion, Place, failed};

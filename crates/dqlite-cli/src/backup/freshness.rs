@@ -9,7 +9,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use dqlite_client::Config;
-use dqlite_client::platform::FileExt as _;
+use dqlite_client::internal::platform::FileExt as _;
 
 use crate::cli::databases::{SCHEMA_VERSION, open_existing};
 use crate::cli::failure::{Failure, Result};

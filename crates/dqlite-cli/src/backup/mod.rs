@@ -19,8 +19,9 @@ use std::time::Duration;
 use std::{panic, thread};
 
 use dqlite_client::blocking::{Admin, LocalCopies};
-use dqlite_client::local_copy::unused_space;
-use dqlite_client::{Address, Config, ErrorKind, Lag, LocalCopy, platform};
+use dqlite_client::internal::platform;
+use dqlite_client::internal::unused_space;
+use dqlite_client::{Address, Config, ErrorKind, Lag, LocalCopy};
 use lz4_flex::frame::{BlockMode, FrameEncoder, FrameInfo};
 use parking_lot::Mutex;
 use serde_json::{Value, json};

@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use dqlite_client::blocking::Admin;
+use dqlite_client::internal::platform;
 use dqlite_client::internal::whole_file::{self, Limit};
-use dqlite_client::{Address, Config, platform};
+use dqlite_client::{Address, Config};
 use serde::{Deserialize, Serialize};
 
 use super::{BackupOptions, From};

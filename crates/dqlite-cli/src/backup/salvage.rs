@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::time::Instant;
 
-use dqlite_client::local_copy::salvage::{Salvaged, salvage};
+use dqlite_client::internal::salvage::{Salvaged, salvage};
 use dqlite_client::{Address, Config, Error, FailureKind};
 use serde_json::json;
 

@@ -8,9 +8,10 @@ use std::fs;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
+use dqlite_client::Config;
 use dqlite_client::blocking::Admin;
+use dqlite_client::internal::platform;
 use dqlite_client::internal::whole_file::{self, Limit};
-use dqlite_client::{Config, platform};
 use serde::{Deserialize, Serialize};
 
 use super::content::fullness_of;

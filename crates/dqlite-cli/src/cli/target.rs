@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use clap::Args;
 use dqlite_client::internal::duration::{BareNumber, parse_positive};
+use dqlite_client::internal::secrets::redacted;
 use dqlite_client::node_store::YamlFile;
-use dqlite_client::secrets::redacted;
 use dqlite_client::tls::{Files, Identity, Tls};
 use dqlite_client::{Address, Config};
 use dqlite_control::address::of_single_node;

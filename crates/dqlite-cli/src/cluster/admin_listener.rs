@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use dqlite_client::Address;
 use dqlite_client::internal::whole_file::{self, Limit};
-use dqlite_client::tls::{Secret, SecretSource, Tls, stream};
+use dqlite_client::tls::internal::stream;
+use dqlite_client::tls::{Secret, SecretSource, Tls};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;

@@ -4,8 +4,9 @@ use std::io::{self, Write as _};
 use std::thread;
 
 use dqlite_client::Config;
-use dqlite_client::admin::{StatementInfo, sum_statements};
+use dqlite_client::admin::StatementInfo;
 use dqlite_client::blocking::Admin;
+use dqlite_client::internal::sum_statements;
 
 use crate::cli::failure::{Failure, Result};
 use crate::cli::terminal_text::escaped_line;

@@ -4,7 +4,7 @@ use std::io::{self, Write as _};
 use std::time::Duration;
 
 use dqlite_client::Config;
-use dqlite_client::secrets::redacted;
+use dqlite_client::internal::secrets::redacted;
 
 use crate::cli::duration_flags::duration;
 use crate::cli::exit_status::ExitStatus;

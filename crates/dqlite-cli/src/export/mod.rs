@@ -10,7 +10,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use dqlite_client::blocking::Connection;
-use dqlite_client::{Behavior, Config, platform};
+use dqlite_client::internal::platform;
+use dqlite_client::{Behavior, Config};
 use dqlite_proto::{ValueRef, sql};
 
 use self::row_writer::{ExportFormat, Exported, RowWriter};

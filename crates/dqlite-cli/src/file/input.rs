@@ -6,7 +6,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use dqlite_client::platform;
+use dqlite_client::internal::platform;
 
 use super::partial::PartialDirectory;
 use super::{digest, write_back};

@@ -4,7 +4,7 @@ use std::fs;
 use std::io::{ErrorKind, Write as _};
 use std::path::Path;
 
-use dqlite_client::platform;
+use dqlite_client::internal::platform;
 
 use crate::cli::failure::{Context as _, Failure, Result};
 

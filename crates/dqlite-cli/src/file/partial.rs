@@ -6,7 +6,7 @@ use std::io::{self, ErrorKind};
 use std::path::{self, Path, PathBuf};
 use std::{env, process};
 
-use dqlite_client::platform;
+use dqlite_client::internal::platform;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::system::{self, Stop};

@@ -5,8 +5,8 @@ use std::io::{BufReader, BufWriter, ErrorKind, Write as _};
 use std::path::Path;
 use std::{panic, thread};
 
+use dqlite_client::internal::platform;
 use dqlite_client::internal::whole_file::{self, Limit};
-use dqlite_client::platform;
 use lz4_flex::frame::FrameDecoder;
 use rusqlite::ffi;
 

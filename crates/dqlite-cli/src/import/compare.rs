@@ -2,7 +2,7 @@
 
 use dqlite_client::Row;
 use dqlite_client::blocking::Connection;
-use dqlite_client::changes::sql::LOG;
+use dqlite_client::internal::changes::sql::LOG;
 use dqlite_proto::ValueRef;
 use rusqlite::types::ValueRef as LocalValue;
 

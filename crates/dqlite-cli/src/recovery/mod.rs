@@ -5,7 +5,7 @@ pub(crate) mod surroundings;
 
 use std::path::PathBuf;
 
-use dqlite_client::info_yaml::StoredIdentity;
+use dqlite_client::internal::info_yaml::StoredIdentity;
 use dqlite_control::address::canonical;
 use dqlite_node::HostError;
 use dqlite_node::host::offline_recovery::{self, PlanError, RecoveryPlan, SetAside};

@@ -8,7 +8,7 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
 
-use dqlite::BorrowedDirectory;
+use dqlite::internal::BorrowedDirectory;
 use dqlite_archive::IfBehind;
 use dqlite_node::HostError;
 use dqlite_node::host::offline_restore::{NewData, NewDirectory, needed_bytes};

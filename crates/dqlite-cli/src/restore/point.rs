@@ -4,8 +4,8 @@ use std::fs::File;
 use std::path::Path;
 
 use dqlite_archive::{Archive, Error, IfBehind, Target, Time};
-use dqlite_client::local_copy::unused_space;
-use dqlite_client::platform;
+use dqlite_client::internal::platform;
+use dqlite_client::internal::unused_space;
 use serde_json::json;
 
 use crate::backup::publish_backup;

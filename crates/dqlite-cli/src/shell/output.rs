@@ -5,7 +5,7 @@ use std::io::{self, BufWriter, IsTerminal as _, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use dqlite_client::platform;
+use dqlite_client::internal::platform;
 
 use crate::cli::failure::{Context as _, Result};
 use crate::cli::terminal_text::escaped;

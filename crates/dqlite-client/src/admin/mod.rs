@@ -8,7 +8,7 @@ mod dump;
 pub(crate) mod existence;
 mod membership_change;
 pub(crate) mod reply;
-mod statement_sums;
+pub(crate) mod statement_sums;
 
 pub mod blocking;
 #[cfg(feature = "tokio")]
@@ -24,8 +24,6 @@ use crate::transport::exchange::{Exchange, unexpected};
 pub use databases::{DatabaseInfo, IfExists};
 pub use dqlite_proto::activity::{SessionInfo, StatementInfo};
 pub use dump::{Dump, Piece};
-#[doc(hidden)]
-pub use statement_sums::sum_statements;
 
 /// A node and its address.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

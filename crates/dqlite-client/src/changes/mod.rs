@@ -16,12 +16,9 @@
 //! # }
 //! ```
 
-#[doc(hidden)]
-pub mod format;
-#[doc(hidden)]
-pub mod page;
-#[doc(hidden)]
-pub mod sql;
+pub(crate) mod format;
+pub(crate) mod page;
+pub(crate) mod sql;
 
 use std::fmt;
 use std::str::FromStr;

@@ -15,8 +15,8 @@ use crate::discovery::node_store::YamlFile;
 #[cfg(feature = "tls")]
 use crate::environment::variable;
 use crate::error::{Error, Result};
-use crate::secrets::redacted;
 use crate::support::duration::{BareNumber, parse_positive};
+use crate::support::secrets::redacted;
 
 impl Config {
     /// Parses a URL, a node-store file or a list of hosts; see the [module page](super).

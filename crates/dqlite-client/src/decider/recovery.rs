@@ -10,7 +10,7 @@ use dqlite_proto::{Answer, Doubt, FailureKind, Outcome, Retry, Successor};
 
 use super::steps::{Block, Cause, Request, Setback, Socket, Step, Verdict};
 use super::{Decider, LostTransaction};
-use crate::backoff::Backoff;
+use crate::support::backoff::Backoff;
 
 /// A request that has crashed a leader must not crash all nodes.
 const MAX_REPEATS_AFTER_CRASH: u32 = 1;

@@ -1,10 +1,8 @@
 //! `info.yaml`: the identity of a directory, in exactly the format of go-dqlite.
 
 /// Follows the id in a directory of format 2, so that older versions cannot parse the file.
-#[doc(hidden)]
 pub const FORMAT_2_MARK: &str = " in format 2";
 /// The first line while the log may have entries with differences. It is no valid YAML.
-#[doc(hidden)]
 pub const DIFFERENCES_MARK: &str =
     "format 3: for a downgrade: run dqlite convert of 0.2.0 or later\n";
 

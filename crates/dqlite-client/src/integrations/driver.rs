@@ -15,13 +15,16 @@ use crate::types::row::Row;
 pub use super::may_pass;
 pub use super::migration_lease::{RunningMigration, take_migration_lease};
 
+/// A connection whose caller counts the levels of its transaction.
 #[derive(Debug)]
 pub struct Session(Connection);
 
 /// A write that has ended, or a read that has its first rows. Pass it to [`Session::read`].
 #[derive(Debug)]
 pub struct Answer {
+    /// The number of changed rows; 0 for a read.
     pub rows_affected: u64,
+    /// The rowid that the write has reported.
     pub last_row_id: Option<i64>,
     rows: vec::IntoIter<Row>,
     rest: Option<Box<Stream>>,
@@ -35,18 +38,22 @@ pub struct Reading<'a> {
 }
 
 impl Session {
+    /// Connects to the cluster.
     pub async fn open(config: &Config) -> Result<Self> {
         connect(config).await.map(Self)
     }
 
+    /// The connection, for all other calls.
     pub const fn connection(&mut self) -> &mut Connection {
         &mut self.0
     }
 
+    /// Returns true inside a transaction that a SQL statement has begun.
     pub fn has_sql_transaction(&self) -> bool {
         self.0.has_sql_transaction()
     }
 
+    /// Runs a write to its end, or a read until its first rows.
     pub async fn start(&mut self, sql: &str, params: impl Params) -> Result<Answer> {
         let core = &mut self.0.core;
         let plan = core.plan(sql, params)?;
@@ -70,23 +77,28 @@ impl Session {
         })
     }
 
+    /// Begins to read the rows of an answer.
     pub const fn read<'a>(&'a mut self, answer: &'a mut Answer) -> Reading<'a> {
         let session = self;
         Reading { session, answer }
     }
 
+    /// Begins a read scope.
     pub const fn begin_scope(&mut self) {
         self.0.core.decider.begin_scope();
     }
 
+    /// Ends the read scope.
     pub const fn end_scope(&mut self) {
         self.0.core.decider.end_scope();
     }
 
+    /// Begins a transaction.
     pub async fn begin(&mut self, behavior: Behavior) -> Result<()> {
         self.0.core.begin(behavior).await
     }
 
+    /// Begins a concurrent transaction.
     pub async fn begin_concurrent(&mut self) -> Result<()> {
         self.0
             .core
@@ -94,10 +106,12 @@ impl Session {
             .await
     }
 
+    /// Creates the savepoint of the next level.
     pub async fn save(&mut self) -> Result<()> {
         self.0.core.save().await.map(drop)
     }
 
+    /// Commits the transaction, or releases a savepoint.
     pub async fn commit(&mut self, level: usize) -> Result<()> {
         match savepoint(level) {
             0 => self.0.core.commit().await,
@@ -105,6 +119,7 @@ impl Session {
         }
     }
 
+    /// Rolls a level back.
     pub async fn roll_back(&mut self, level: usize) -> Result<()> {
         match savepoint(level) {
             0 => self.0.core.rollback().await,
@@ -130,6 +145,7 @@ impl Session {
 }
 
 impl Reading<'_> {
+    /// Returns the next row; `None` after the last one.
     pub async fn next_row(&mut self) -> Result<Option<Row>> {
         loop {
             if let Some(row) = self.answer.rows.next() {

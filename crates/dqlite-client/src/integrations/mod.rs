@@ -3,7 +3,6 @@
 #[cfg(feature = "deadpool")]
 pub mod deadpool;
 #[cfg(feature = "tokio")]
-#[doc(hidden)]
 pub mod driver;
 #[cfg(feature = "tokio")]
 mod migration_lease;

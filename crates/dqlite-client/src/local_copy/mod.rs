@@ -42,12 +42,11 @@ pub mod blocking;
 mod database_file;
 mod fetch;
 mod page_format;
-#[doc(hidden)]
-pub mod salvage;
+pub(crate) mod salvage;
+pub(crate) mod to_file;
 #[cfg(feature = "tokio")]
 pub mod tokio;
-#[doc(hidden)]
-pub mod unused_space;
+pub(crate) mod unused_space;
 mod wal;
 
 /// A copy of a database with its source and age. Clones share the file.

@@ -31,8 +31,7 @@
 
 pub(crate) mod blocking;
 mod shared;
-#[doc(hidden)]
-pub mod state;
+pub(crate) mod state;
 mod status;
 #[cfg(feature = "tokio")]
 mod tokio;

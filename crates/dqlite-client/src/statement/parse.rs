@@ -8,8 +8,8 @@ use dqlite_proto::sql::{self, StatementKind};
 use dqlite_proto::wait::Wait;
 use dqlite_proto::{Params, Request, batch, fence};
 
-use crate::circuit_breaker::Fingerprint;
 use crate::error::{Error, Result};
+use crate::support::circuit_breaker::Fingerprint;
 
 /// The request that carries a statement.
 #[derive(Clone, Copy, Debug)]

@@ -28,7 +28,7 @@ pub enum Advice {
 /// is replaced. Ids belong to one session. This type sends nothing.
 ///
 /// ```
-/// use dqlite_client::fd::{Advice, Cache};
+/// use dqlite_client::internal::fd::{Advice, Cache};
 ///
 /// let mut cache = Cache::new(64);
 /// assert_eq!(cache.advise("SELECT 1"), Advice::Text);

@@ -28,7 +28,7 @@ impl Fingerprint {
     /// The fingerprint of a statement with this number of parameters.
     ///
     /// ```
-    /// use dqlite_client::circuit_breaker::Fingerprint;
+    /// use dqlite_client::internal::circuit_breaker::Fingerprint;
     /// assert_eq!(Fingerprint::of("SELECT ?", 1), Fingerprint::of("SELECT ?", 1));
     /// assert_ne!(Fingerprint::of("SELECT ?", 1), Fingerprint::of("SELECT 1", 0));
     /// ```
@@ -43,7 +43,7 @@ impl Fingerprint {
 ///
 /// ```
 /// use std::time::{Duration, Instant};
-/// use dqlite_client::circuit_breaker::{Breaker, Fingerprint};
+/// use dqlite_client::internal::circuit_breaker::{Breaker, Fingerprint};
 ///
 /// let (mut breaker, begun) = (Breaker::default(), Instant::now());
 /// let query = Fingerprint::of("SELECT poison()", 0);

@@ -21,10 +21,10 @@ use std::time::{Duration, Instant};
 
 use dqlite_proto::{Outcome, Retry};
 
-use crate::backoff::Backoff;
 use crate::clock;
 use crate::error::{Error, ErrorKind};
 use crate::statement::transaction_state::Behavior;
+use crate::support::backoff::Backoff;
 
 const PAUSE_FIRST: Duration = Duration::from_millis(10);
 const MAX_PAUSE: Duration = Duration::from_secs(1);

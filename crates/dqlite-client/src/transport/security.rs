@@ -86,7 +86,8 @@ impl Security {
     ) -> Result<Box<dyn Stream>, ConnectFailure> {
         match (self, address.host()) {
             (Self::Tls(tls), Some(host)) => {
-                let secured = dqlite_tls::stream::connect(&tls.identity(), host, stream).await;
+                let secured =
+                    dqlite_tls::internal::stream::connect(&tls.identity(), host, stream).await;
                 let secured = secured.map_err(|error| tls_failure(&error))?;
                 Ok(Box::new(secured))
             }
@@ -120,7 +121,8 @@ impl Security {
     ) -> Result<Box<dyn dialer::Socket>, ConnectFailure> {
         match (self, address.host()) {
             (Self::Tls(tls), Some(host)) => {
-                let secured = dqlite_tls::stream::connect(&tls.identity(), host, socket).await;
+                let secured =
+                    dqlite_tls::internal::stream::connect(&tls.identity(), host, socket).await;
                 Ok(Box::new(secured.map_err(|error| tls_failure(&error))?))
             }
             _ => Ok(socket),
@@ -142,7 +144,7 @@ impl Security {
 }
 
 #[cfg(all(feature = "tls", feature = "tokio"))]
-impl Stream for dqlite_tls::stream::Stream {
+impl Stream for dqlite_tls::internal::stream::Stream {
     fn enter_runtime(&mut self) -> io::Result<()> {
         self.socket_mut().enter_runtime()
     }

@@ -4,9 +4,9 @@ use std::thread;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use dqlite_client::blocking::{self, Connection, Pool};
-use dqlite_client::coordination::calls::{Action, Call, Ending, Finish, Trouble};
-use dqlite_client::coordination::holder::Holder;
-use dqlite_client::coordination::queue::attempts::{CLAIM, UNCLAIM};
+use dqlite_client::internal::coordination::calls::{Action, Call, Ending, Finish, Trouble};
+use dqlite_client::internal::coordination::holder::Holder;
+use dqlite_client::internal::coordination::queue::attempts::{CLAIM, UNCLAIM};
 use dqlite_client::{Config, ErrorKind, Job, JobState, PutOptions, QueueOptions, connect, pool};
 use dqlite_proto::Value::{Integer, Null};
 use dqlite_testkit::stock_cluster::{StockNode, StockOptions};

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use dqlite_client::name_patterns::canonical_name;
-use dqlite_client::secrets::redacted;
+use dqlite_client::internal::name_patterns::canonical_name;
+use dqlite_client::internal::secrets::redacted;
 use serde_json::Value;
 
 use crate::address;

@@ -8,7 +8,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dqlite_tls::stream::{accept_anybody_on, is_handshake};
+use dqlite_tls::internal::stream::{accept_anybody_on, is_handshake};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;

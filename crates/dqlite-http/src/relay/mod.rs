@@ -19,7 +19,7 @@ use dqlite_proto::encoding::Reader;
 use dqlite_proto::{
     Columns, Params, Request, RequestKind, Response, ResponseKind, RowsFrame, ValueRef,
 };
-use dqlite_tls::stream;
+use dqlite_tls::internal::stream;
 use hyper::StatusCode;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use dqlite_client::coordination::calls::Trouble;
+use dqlite_client::internal::coordination::calls::Trouble;
 use dqlite_proto::Value as Column;
 use dqlite_store::rusqlite::types::{Value as SqlValue, ValueRef};
 use dqlite_store::rusqlite::{self, Row, Statement, params_from_iter};

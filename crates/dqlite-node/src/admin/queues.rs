@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dqlite_client::coordination::queue::statistics;
+use dqlite_client::internal::coordination::queue::statistics;
 use dqlite_store::{Store, Subscription, rusqlite};
 use serde_json::{Map, Value};
 

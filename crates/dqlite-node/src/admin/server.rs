@@ -9,8 +9,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use dqlite_http::ReplyBody;
-use dqlite_tls::stream::{accept_anybody, is_handshake};
-use dqlite_tls::{Peer, Revocations as _};
+use dqlite_tls::Peer;
+use dqlite_tls::internal::Revocations as _;
+use dqlite_tls::internal::stream::{accept_anybody, is_handshake};
 use http_body_util::{Either, Full};
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{ALLOW, AUTHORIZATION, HOST, HeaderName, HeaderValue, WWW_AUTHENTICATE};

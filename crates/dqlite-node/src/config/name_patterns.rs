@@ -1,6 +1,6 @@
 //! The names of the certificates that may administer the cluster.
 
-use dqlite_client::name_patterns::name_matches;
+use dqlite_client::internal::name_patterns::name_matches;
 use dqlite_tls::Peer;
 
 /// The option `tls_admin`.

@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use dqlite_client::answered_in_tls;
+use dqlite_client::internal::answered_in_tls;
 use dqlite_client::internal::connect_from;
 use dqlite_proto::{
     Code, Event, Failure, Limits, LogPosition, Metadata, NodeInfo, ProtocolError, Request,
@@ -61,7 +61,7 @@ async fn open_stream(security: &Security, address: &str) -> Result<Box<dyn Strea
         return Ok(Box::new(stream));
     };
     let host = address::host(address);
-    let stream = dqlite_tls::stream::connect(&tls.identity(), &host, stream).await?;
+    let stream = dqlite_tls::internal::stream::connect(&tls.identity(), &host, stream).await?;
     Ok(Box::new(stream))
 }
 
@@ -72,7 +72,7 @@ pub(crate) async fn certificate_at(tls: &Tls, address: &str, limit: Duration) ->
     let connect = async {
         let stream = TcpStream::connect(address).await.ok()?;
         let (identity, host) = (tls.identity(), address::host(address));
-        let shaken = dqlite_tls::stream::connect(&identity, &host, stream).await;
+        let shaken = dqlite_tls::internal::stream::connect(&identity, &host, stream).await;
         shaken.ok()
     };
     let stream = timeout(limit, connect).await.ok()??;

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::time::{Duration, Instant};
 
-use dqlite_client::search::{Bounds, ProbeAnswer, Search};
+use dqlite_client::internal::search::{Bounds, ProbeAnswer, Search};
 use dqlite_client::{Address, AttemptKind};
 use dqlite_control::Missing;
 use dqlite_control::address::canonical;

@@ -15,7 +15,7 @@ use dqlite_client::internal::connect_from;
 use dqlite_proto::RequestKind;
 use dqlite_proto::framing::HANDSHAKE;
 use dqlite_raft::{Done, Peer, Raft};
-use dqlite_tls::stream::{self, Stream};
+use dqlite_tls::internal::stream::{self, Stream};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UnixStream};

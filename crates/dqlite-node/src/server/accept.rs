@@ -6,7 +6,8 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dqlite_tls::{Tls, stream};
+use dqlite_tls::Tls;
+use dqlite_tls::internal::stream;
 use tokio::net::{TcpListener, TcpStream, UnixListener};
 use tokio::task::JoinSet;
 use tokio::time::sleep;

@@ -5,7 +5,8 @@ use std::net::Shutdown;
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
-use dqlite_tls::{Holder, Identity, Peer, Revocations as _};
+use dqlite_tls::internal::{Holder, Revocations as _};
+use dqlite_tls::{Identity, Peer};
 use parking_lot::Mutex;
 
 use crate::revocation_list::RevokedNames;

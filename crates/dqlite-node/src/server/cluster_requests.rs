@@ -12,7 +12,8 @@ use dqlite_proto::{
     Capabilities, Code, Failure, Metadata, NodeInfo, Request, RequestKind, Response, Role, activity,
 };
 use dqlite_store::Connection;
-use dqlite_tls::{Holder, Peer, Revocations as _};
+use dqlite_tls::Peer;
+use dqlite_tls::internal::{Holder, Revocations as _};
 
 use super::permission::{Level, Permission};
 use super::{

@@ -19,7 +19,7 @@ use dqlite_proto::{
     SIZED_TEXT_CLIENT, outcome,
 };
 use dqlite_store::Access;
-use dqlite_tls::stream::is_handshake;
+use dqlite_tls::internal::stream::is_handshake;
 use dqlite_tls::{Peer, TlsError};
 
 use super::cluster_requests::{Client, no_cluster};

@@ -2,7 +2,7 @@
 
 use dqlite_proto::{Code, Failure, Request, RequestKind};
 use dqlite_store::Access;
-use dqlite_tls::Rights;
+use dqlite_tls::internal::Rights;
 
 use crate::session::failures::failure;
 

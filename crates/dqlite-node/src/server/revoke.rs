@@ -1,6 +1,6 @@
 //! Answers REVOKE.
 
-use dqlite_client::name_patterns::{canonical_name, name_matches};
+use dqlite_client::internal::name_patterns::{canonical_name, name_matches};
 use dqlite_proto::{Code, Failure};
 use dqlite_tls::{Facts, Tls};
 

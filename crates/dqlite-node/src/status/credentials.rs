@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime};
 
-use dqlite_tls::{Holder, Revocations as _};
+use dqlite_tls::internal::{Holder, Revocations as _};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dqlite_client::name_patterns::canonical_name;
+use dqlite_client::internal::name_patterns::canonical_name;
 use dqlite_tls::Facts;
 use parking_lot::{Condvar, Mutex};
 use serde_json::{Value, json};

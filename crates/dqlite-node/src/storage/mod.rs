@@ -17,4 +17,4 @@ pub(crate) mod revocation_file;
 pub(crate) mod unfinished_restore;
 pub(crate) mod whole_pages;
 
-pub use dqlite_client::info_yaml;
+pub use dqlite_client::internal::info_yaml;

@@ -51,7 +51,6 @@ impl<'a> Parameters<'a> {
     }
 
     /// The name of the parameter with this number, if it has one.
-    #[doc(hidden)]
     pub fn name_of(&self, number: u32) -> Option<&'a [u8]> {
         // Each new name takes a higher number than all before it.
         let found = self.names.binary_search_by_key(&number, |(_, own)| *own);

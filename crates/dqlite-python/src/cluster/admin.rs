@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 
 use dqlite_client::admin::{IfExists, SessionInfo};
 use dqlite_client::blocking::{Admin as ClientAdmin, probe};
-use dqlite_client::local_copy::blocking::copy_to;
-use dqlite_client::local_copy::unused_space;
-use dqlite_client::platform;
+use dqlite_client::internal::copy_to;
+use dqlite_client::internal::platform;
+use dqlite_client::internal::unused_space;
 use dqlite_client::{Address, Config as ClientConfig, Error, ErrorKind, Role};
 use dqlite_proto::Code;
 use pyo3::exceptions::PyOSError;

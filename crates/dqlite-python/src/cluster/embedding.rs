@@ -2,7 +2,8 @@
 
 use std::path::PathBuf;
 
-use dqlite::{Embedding, NodeError, Place};
+use dqlite::internal::Place;
+use dqlite::{Embedding, NodeError};
 use pyo3::prelude::*;
 
 use super::node::{parse_options, raise};
@@ -43,11 +44,11 @@ fn find_place(
 #[pyfunction]
 #[expect(clippy::needless_pass_by_value, reason = "pyo3 converts the path")]
 fn single_address(data_dir: PathBuf) -> String {
-    dqlite::single_address(&data_dir)
+    dqlite::internal::single_address(&data_dir)
 }
 
 #[pyfunction]
 #[expect(clippy::needless_pass_by_value, reason = "pyo3 converts the path")]
 fn stored_address(data_dir: PathBuf) -> Option<String> {
-    dqlite::stored_address(&data_dir)
+    dqlite::internal::stored_address(&data_dir)
 }

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::sync_channel;
 use std::time::{Duration, Instant};
 
-use dqlite_client::platform::{AsFd as _, AsRawFd as _, RawFd, Wakeup};
+use dqlite_client::internal::platform::{AsFd as _, AsRawFd as _, RawFd, Wakeup};
 use pyo3::intern;
 use pyo3::prelude::*;
 

@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use dqlite_client::platform::{AsFd as _, BorrowedFd, Wakeup};
+use dqlite_client::internal::platform::{AsFd as _, BorrowedFd, Wakeup};
 
 /// The request to end the synchronous calls of a connection.
 ///

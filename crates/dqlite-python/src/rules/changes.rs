@@ -2,8 +2,9 @@
 
 use std::time::UNIX_EPOCH;
 
-use dqlite_client::changes::page::Page;
-use dqlite_client::changes::{Change, ChangeSet, Cursor, sql};
+use dqlite_client::changes::{Change, ChangeSet, Cursor};
+use dqlite_client::internal::changes::page::Page;
+use dqlite_client::internal::changes::sql;
 use dqlite_client::proto::ValueRef;
 use dqlite_client::{Error, ErrorKind, Row};
 use pyo3::IntoPyObjectExt as _;

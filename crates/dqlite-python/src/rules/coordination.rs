@@ -2,11 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use dqlite_client::coordination::calls::{self, Action, Call, Ending, Finish, Statement, Trouble};
-use dqlite_client::coordination::queue::statements as sql;
-use dqlite_client::coordination::schedule::{self, Times};
-use dqlite_client::coordination::{blocking, holder, lease, queue};
-use dqlite_client::{ErrorKind, coordination};
+use dqlite_client::ErrorKind;
+use dqlite_client::internal::coordination;
+use dqlite_client::internal::coordination::calls::{
+    self, Action, Call, Ending, Finish, Statement, Trouble,
+};
+use dqlite_client::internal::coordination::queue::statements as sql;
+use dqlite_client::internal::coordination::schedule::{self, Times};
+use dqlite_client::internal::coordination::{blocking, holder, lease, queue};
 use dqlite_proto::Value;
 use pyo3::IntoPyObjectExt as _;
 use pyo3::prelude::*;

@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
-use dqlite_client::pool::state::{
+use dqlite_client::internal::pool_state::{
     AcquireStep, ConnectionValidity, Grant, PoolLimits, PoolState, Slot, WaiterId,
 };
 use pyo3::prelude::*;

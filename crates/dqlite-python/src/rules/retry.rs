@@ -2,9 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use dqlite_client::internal::backoff;
 use dqlite_client::token::{self, Finding};
 use dqlite_client::transaction::retry_policy::{AttemptError, RetryState};
-use dqlite_client::{Code, Failure, Outcome, Policy, Retry, Token, backoff};
+use dqlite_client::{Code, Failure, Outcome, Policy, Retry, Token};
 use pyo3::prelude::*;
 
 use crate::errors;

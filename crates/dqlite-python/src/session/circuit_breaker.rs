@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use dqlite_client::circuit_breaker::{Breaker, Fingerprint};
+use dqlite_client::internal::circuit_breaker::{Breaker, Fingerprint};
 use pyo3::prelude::*;
 
 use crate::errors;

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
-use dqlite_client::fd::{self, Link};
-use dqlite_client::platform::{AsFd as _, AsRawFd as _, RawFd, Wakeup};
+use dqlite_client::internal::fd::{self, Link};
+use dqlite_client::internal::platform::{AsFd as _, AsRawFd as _, RawFd, Wakeup};
 use pyo3::prelude::*;
 
 use crate::errors;

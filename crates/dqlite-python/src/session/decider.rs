@@ -1,9 +1,9 @@
-//! The [decider](dqlite_client::decider) of a connection, in the terms of Python's executors.
+//! The [decider](dqlite_client::internal::decider) of a connection, for Python's executors.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use dqlite_client::decider::{
+use dqlite_client::internal::decider::{
     self, Block, COMMITTED_WITHOUT_REPLY, Cause, LostTransaction, Policy, Request, Sessions,
     Setback, Socket, Step, Verdict,
 };

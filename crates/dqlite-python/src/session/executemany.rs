@@ -1,7 +1,7 @@
 //! `executemany`: drives the client's [`Executions`] with the parameter sets of a Python iterator.
 //! There is no I/O here; the drivers send and receive.
 
-use dqlite_client::fd::{Executions, Grouping, finalize};
+use dqlite_client::internal::fd::{Executions, Grouping, finalize};
 use dqlite_proto::{Session, Violation};
 use pyo3::prelude::*;
 use pyo3::types::PyIterator;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dqlite_client::fd::Form;
+use dqlite_client::internal::fd::Form;
 use dqlite_proto::outcome::{self, FailureKind, FailureVerdict, Retry};
 use dqlite_proto::wait::Waited;
 use dqlite_proto::{

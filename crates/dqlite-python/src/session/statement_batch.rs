@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use dqlite_client::fd::{self, Form};
+use dqlite_client::internal::fd::{self, Form};
 use dqlite_proto::batch::StatementReply;
 use dqlite_proto::{Params, RequestKind, RowsFrame};
 use pyo3::prelude::*;

@@ -14,7 +14,7 @@ from dqlite._core.session.session_state import RUN, UNSENT, SessionState, applyi
 Setback: TypeAlias = tuple[str, int, str, str, str]
 """An error: ``"failure"``, ``"loss"`` or ``"other"``; its code, message, outcome and advice."""
 Step: TypeAlias = tuple[str, Any]
-"""The name of a step, and its argument. ``dqlite_client::decider::Step`` explains each."""
+"""A step and its argument. ``dqlite_client::internal::decider::Step`` explains each."""
 
 _CLOSED: Final[Setback] = ("loss", 0, "", "not_sent", "elsewhere")
 """A session was found closed before anything was sent."""

@@ -48,10 +48,12 @@ impl NodeCommand {
     pub(crate) fn run(&self) -> ExitCode {
         finish(match self {
             Self::Node(_) => return node_process::run(),
-            Self::SharedSupervisor { data_dir } => match dqlite::supervise_shared(data_dir) {
-                Ok(status) => std::process::exit(status),
-                Err(error) => Err(error.into()),
-            },
+            Self::SharedSupervisor { data_dir } => {
+                match dqlite::internal::supervise_shared(data_dir) {
+                    Ok(status) => std::process::exit(status),
+                    Err(error) => Err(error.into()),
+                }
+            }
             Self::Engine(command) => engine::run(*command),
             Self::Doctor(doctor) => doctor::run(doctor),
             Self::Recover(recover) => recover::run(recover),

@@ -8,7 +8,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Subcommand;
-use dqlite_client::tls::{NewCredential, Rights, Secret as ClusterSecret, SecretSource};
+use dqlite_client::tls::internal::{NewCredential, Rights};
+use dqlite_client::tls::{Secret as ClusterSecret, SecretSource};
 use dqlite_proto::Violation;
 use dqlite_proto::database_name::check_database;
 

@@ -9,8 +9,9 @@ use dqlite_archive::Time;
 use dqlite_client::Config;
 use dqlite_client::admin::blocking::NodeConnection;
 use dqlite_client::blocking::Admin;
-use dqlite_client::name_patterns::canonical_name;
-use dqlite_client::tls::{Facts, Holder};
+use dqlite_client::internal::name_patterns::canonical_name;
+use dqlite_client::tls::Facts;
+use dqlite_client::tls::internal::Holder;
 use dqlite_health::SilenceKind;
 use serde::Deserialize;
 

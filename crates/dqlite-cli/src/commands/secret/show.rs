@@ -5,7 +5,8 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use dqlite_archive::Time;
-use dqlite_client::tls::{Facts, Rights, SecretSource};
+use dqlite_client::tls::internal::Rights;
+use dqlite_client::tls::{Facts, SecretSource};
 use serde_json::{Value, json};
 
 use crate::cli::exit_status::ExitStatus;

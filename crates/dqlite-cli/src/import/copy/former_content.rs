@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{panic, thread};
 
 use dqlite_client::blocking::Transaction;
-use dqlite_client::platform::{self, FileExt as _};
+use dqlite_client::internal::platform::{self, FileExt as _};
 use dqlite_client::{Code, Config};
 
 use super::STATEMENT_TIMEOUT;

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::ops::Range;
 use std::path::Path;
 
-use dqlite_client::platform;
+use dqlite_client::internal::platform;
 use dqlite_store::PAGE_BYTES;
 use rusqlite::Rows;
 

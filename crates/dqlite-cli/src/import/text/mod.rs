@@ -23,7 +23,7 @@ mod table;
 pub(crate) mod target;
 mod verify;
 
-use dqlite_client::platform;
+use dqlite_client::internal::platform;
 
 use self::csv::CsvFile;
 use self::json::JsonFile;

@@ -3,7 +3,7 @@
 use std::io::{BufWriter, Write as _};
 use std::path::Path;
 
-use dqlite_client::platform;
+use dqlite_client::internal::platform;
 use rusqlite::Statement;
 use rusqlite::types::ValueRef;
 

@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::path::Path;
 
 use dqlite_client::blocking::Admin;
-use dqlite_client::platform;
+use dqlite_client::internal::platform;
 use dqlite_client::{NodeInfo, Role};
 use serde::Serialize;
 

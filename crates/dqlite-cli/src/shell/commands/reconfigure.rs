@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Stdio;
 
 use dqlite_client::NodeInfo;
-use dqlite_client::info_yaml::StoredIdentity;
+use dqlite_client::internal::info_yaml::StoredIdentity;
 use dqlite_client::internal::whole_file::{self, Limit};
 use dqlite_client::node_store::{NodeStore as _, YamlFile};
 use dqlite_control::address::canonical;

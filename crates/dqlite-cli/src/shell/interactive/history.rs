@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
-use dqlite_client::platform;
+use dqlite_client::internal::platform;
 
 use super::SqlEditor;
 use crate::system::HOME;

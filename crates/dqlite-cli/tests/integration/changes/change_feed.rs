@@ -64,7 +64,7 @@ fn upstream_leader_says_that_it_records_no_changes() {
     let error = db.track_changes("t").unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unsupported, "{error}");
 
-    let statements = dqlite::changes::sql::track("t", Some("t")).unwrap();
+    let statements = dqlite_client::internal::changes::sql::track("t", Some("t")).unwrap();
     db.execute_batch(&statements.join(";")).unwrap();
     let error = db.changes(None).unwrap().next_stored().unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unsupported, "{error}");

@@ -13,7 +13,8 @@ use std::time::Duration;
 
 use dqlite::transfer::Transfer;
 use dqlite::{Node, NodeBuilder};
-use dqlite_client::tls::{Files, Identity, SecretSource, Source, Tls, stream};
+use dqlite_client::tls::internal::stream;
+use dqlite_client::tls::{Files, Identity, SecretSource, Source, Tls};
 use dqlite_testkit::cluster::{CLUSTER_TIMEOUT, await_that};
 use dqlite_testkit::{Cluster, ports};
 use serde_json::Value;

@@ -7,7 +7,8 @@ use std::thread;
 use std::time::{Duration, SystemTime};
 
 use dqlite::blocking::Connection;
-use dqlite_client::tls::{Files, Identity, Tls, stream};
+use dqlite_client::tls::internal::stream;
+use dqlite_client::tls::{Files, Identity, Tls};
 use dqlite_testkit::certificates::Authority;
 
 use super::{HOST, TIMEOUT, TlsCluster, await_that, replace};

@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 
 use dqlite::blocking::Connection;
 use dqlite_client::proto::{Limits, Request, Session};
-use dqlite_client::tls::{Files, Identity, stream};
+use dqlite_client::tls::internal::stream;
+use dqlite_client::tls::{Files, Identity};
 use dqlite_client::{Address, AttemptKind};
 use dqlite_testkit::certificates::Authority;
 use dqlite_testkit::ports;

@@ -19,8 +19,8 @@ use std::time::{Duration, Instant};
 use dqlite_proto::{Code, FailureKind, NodeInfo, Outcome, Request, Retry, Role};
 
 use crate::address::Address;
-use crate::backoff::Backoff;
 use crate::error::{Error, ErrorKind, Result};
+use crate::support::backoff::Backoff;
 use quorum_check::{Precondition, QuorumCheck};
 
 /// A requested change.

@@ -26,7 +26,6 @@ use dqlite_proto::session::Successor;
 use dqlite_proto::{Outcome, Retry, Violation};
 use tracing::Instrument as _;
 
-use crate::circuit_breaker::Fingerprint;
 use crate::clock;
 use crate::config::Config;
 use crate::decider::{Call, Decider, LostTransaction, Policy};
@@ -36,6 +35,7 @@ use crate::statement::execution::{Plan, RunningStatement, StatementResult};
 use crate::statement::params::Params;
 use crate::statement::prepared_cache::{Cache, MAX_PREPARED, finalize};
 use crate::statement::transaction_state::TransactionState;
+use crate::support::circuit_breaker::Fingerprint;
 use crate::transport::exchange::Exchange as _;
 use connect_hook::SessionSetup;
 use driver::Driver;

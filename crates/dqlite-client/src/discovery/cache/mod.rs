@@ -16,8 +16,8 @@ use std::time::{Duration, Instant};
 use dqlite_proto::{Capabilities, ServerClass};
 
 use crate::address::Address;
-use crate::circuit_breaker::{Breaker, Fingerprint};
 use crate::discovery::silence_monitor::SilenceMonitor;
+use crate::support::circuit_breaker::{Breaker, Fingerprint};
 use crate::transport::source::NamedHosts;
 use near_node::NearNode;
 use single_flight::SearchSlot;

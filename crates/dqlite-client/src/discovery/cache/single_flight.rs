@@ -142,7 +142,7 @@ mod tests {
     use std::time::Instant;
 
     use super::*;
-    use crate::search::Bounds;
+    use crate::discovery::search::Bounds;
 
     fn search() -> SharedSearch {
         let now = Instant::now();

@@ -25,8 +25,8 @@ use std::time::{Duration, Instant};
 use dqlite_proto::{NodeInfo, Role};
 
 use crate::address::Address;
-use crate::backoff::Backoff;
 use crate::error::AttemptKind;
+use crate::support::backoff::Backoff;
 pub(crate) use redirect_policy::RedirectPolicy;
 
 /// Limits of a search.

@@ -7,13 +7,13 @@ use dqlite_proto::session::Progress;
 use dqlite_proto::sql::{self, StatementKind, Tokens};
 use dqlite_proto::{ServerClass, Session};
 
-use crate::circuit_breaker::Fingerprint;
 use crate::consistency::Consistency;
 use crate::error::{Error, Result};
 use crate::statement::params::Params;
 use crate::statement::parse::{Form, Statement, only_statement};
 use crate::statement::prepared_cache::{Advice, Cache};
 use crate::statement::transaction_state::TransactionState;
+use crate::support::circuit_breaker::Fingerprint;
 
 /// A statement that is ready to be sent.
 #[derive(Clone, Debug)]

@@ -184,7 +184,7 @@ impl Link {
     /// call. Other servers are then asked which node leads. If another one does, the connection
     /// ends: its descriptor becomes readable, and [`fill`](Self::fill) returns an error.
     ///
-    /// [`SILENCE_TIMEOUT`]: crate::fd::SILENCE_TIMEOUT
+    /// [`SILENCE_TIMEOUT`]: crate::transport::silence::SILENCE_TIMEOUT
     pub fn report_silence(&self, deadline: Instant) {
         if self.session.expects_reply_soon() {
             let socket = || Some(Arc::clone(&self.socket));

@@ -7,9 +7,10 @@ use std::time::{Duration, Instant};
 
 use super::client::{Client, clients};
 use super::support::{LONG, TIMEOUT, config, modern, runtime};
+use dqlite_client::internal::fd;
 use dqlite_client::proto::{Request, RequestKind, Response};
 use dqlite_client::{
-    Address, AttemptKind, Code, Config, Error, ErrorKind, NodeInfo, Outcome, Role, blocking, fd,
+    Address, AttemptKind, Code, Config, Error, ErrorKind, NodeInfo, Outcome, Role, blocking,
 };
 use dqlite_testkit::fake_server::{Act, Call, FakeServer};
 

@@ -4,8 +4,8 @@
 
 use std::sync::Arc;
 
-use dqlite_client::coordination::lease;
-use dqlite_client::coordination::queue::{EXPIRED, listing};
+use dqlite_client::internal::coordination::lease;
+use dqlite_client::internal::coordination::queue::{EXPIRED, listing};
 use dqlite_store::{Store, rusqlite};
 use serde_json::{Value, json};
 

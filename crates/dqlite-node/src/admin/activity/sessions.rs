@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dqlite_client::admin::sum_statements;
+use dqlite_client::internal::sum_statements;
 use dqlite_health::{describe_session, describe_statement};
 use dqlite_proto::Request;
 use dqlite_proto::activity::{self, Item, SessionInfo, StatementInfo};

@@ -11,7 +11,8 @@ use dqlite_control::State;
 use dqlite_http::{Access, Control, Follower, Host, Leader, Listener, Serve, Service};
 use dqlite_proto::Request;
 use dqlite_proto::database_name::check_database;
-use dqlite_tls::{Files, Peer, Revocations, Tls};
+use dqlite_tls::internal::Revocations;
+use dqlite_tls::{Files, Peer, Tls};
 use parking_lot::Mutex;
 
 use self::relay_link::RelayLink;

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use dqlite_proto::{Header, RequestKind, Response};
-use dqlite_tls::stream::is_handshake;
+use dqlite_tls::internal::stream::is_handshake;
 use tokio::io::{AsyncWriteExt as _, copy, sink};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};

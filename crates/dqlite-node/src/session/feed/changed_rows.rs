@@ -5,7 +5,8 @@ use std::mem;
 use std::ops::Range;
 use std::sync::Arc;
 
-use dqlite_client::changes::{Operation, format};
+use dqlite_client::changes::Operation;
+use dqlite_client::internal::changes::format;
 use dqlite_proto::sql::quote_identifier;
 use dqlite_proto::{Failure, ValueRef};
 use dqlite_store::rusqlite::types::ValueRef as Stored;

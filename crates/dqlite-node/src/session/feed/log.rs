@@ -2,7 +2,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use dqlite_client::changes::sql::LOG;
+use dqlite_client::internal::changes::sql::LOG;
 use dqlite_store::rusqlite::{Connection, OptionalExtension as _, Params, Result, Statement};
 
 /// Longer data takes several rows, so that each fits into a reply.

@@ -22,7 +22,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use dqlite_client::changes::{format, sql::SUPPORT_FUNCTION};
+use dqlite_client::internal::changes::{format, sql::SUPPORT_FUNCTION};
 use dqlite_proto::sql::{TokenKind, Tokens};
 use dqlite_proto::{Code, Failure};
 use dqlite_store::rusqlite::functions::FunctionFlags;

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use dqlite_client::changes::sql::{DEFAULT_RETENTION_BYTES, LOG, RETENTION_VIEW, TRACKED_PREFIX};
+use dqlite_client::internal::changes::sql::{
+    DEFAULT_RETENTION_BYTES, LOG, RETENTION_VIEW, TRACKED_PREFIX,
+};
 use dqlite_proto::Columns;
 use dqlite_proto::sql::quote_identifier;
 use dqlite_store::rusqlite::{Connection, Result, Row};

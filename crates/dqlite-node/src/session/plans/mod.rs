@@ -8,7 +8,7 @@ mod triggers;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use dqlite_client::changes::sql::LOG;
+use dqlite_client::internal::changes::sql::LOG;
 use dqlite_proto::sql::StatementKind;
 use dqlite_proto::{ParamsRef, ValueRef};
 use dqlite_store::rusqlite::{Connection, Result, Statement, StatementStatus};

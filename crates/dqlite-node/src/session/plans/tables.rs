@@ -1,6 +1,6 @@
 //! Reads from the schema what kind of table a name stands for.
 
-use dqlite_client::changes::sql::LOG;
+use dqlite_client::internal::changes::sql::LOG;
 use dqlite_proto::sql::{Token, TokenKind, Tokens, quote_identifier};
 use dqlite_store::rusqlite::{Connection, OptionalExtension as _, Result, Row};
 

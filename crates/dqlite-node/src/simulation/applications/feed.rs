@@ -6,8 +6,9 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
-use dqlite_client::changes::page::Page;
-use dqlite_client::changes::{ChangeSet, Cursor, sql};
+use dqlite_client::changes::{ChangeSet, Cursor};
+use dqlite_client::internal::changes::page::Page;
+use dqlite_client::internal::changes::sql;
 use dqlite_store::Access;
 use dqlite_store::rusqlite::params;
 

@@ -4,11 +4,11 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use dqlite_client::changes;
-use dqlite_client::coordination::calls::{Call, Ending, Finish};
-use dqlite_client::coordination::holder::Holder;
-use dqlite_client::coordination::millis;
-use dqlite_client::coordination::queue::{QueueOptions, SCHEMA, attempts, statements};
+use dqlite_client::internal::changes;
+use dqlite_client::internal::coordination::calls::{Call, Ending, Finish};
+use dqlite_client::internal::coordination::holder::Holder;
+use dqlite_client::internal::coordination::millis;
+use dqlite_client::internal::coordination::queue::{QueueOptions, SCHEMA, attempts, statements};
 use dqlite_store::Access;
 use dqlite_store::rusqlite::params;
 use dqlite_store::rusqlite::types::Null;

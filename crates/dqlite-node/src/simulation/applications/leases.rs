@@ -7,10 +7,10 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dqlite_client::coordination::calls::{Call, Finish};
-use dqlite_client::coordination::holder::Holder;
-use dqlite_client::coordination::lease::{self as sql, Seen};
-use dqlite_client::coordination::renewal_interval;
+use dqlite_client::internal::coordination::calls::{Call, Finish};
+use dqlite_client::internal::coordination::holder::Holder;
+use dqlite_client::internal::coordination::lease::{self as sql, Seen};
+use dqlite_client::internal::coordination::renewal_interval;
 use dqlite_store::Access;
 
 use super::session::Session;

@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 use std::task::Waker;
 use std::time::{Duration, UNIX_EPOCH};
 
-use dqlite_client::coordination::calls::{Action, Finish, Statement, Trouble};
-use dqlite_client::coordination::holder::Holder;
+use dqlite_client::internal::coordination::calls::{Action, Finish, Statement, Trouble};
+use dqlite_client::internal::coordination::holder::Holder;
 use dqlite_proto::wait::{Wait, Waited};
 use dqlite_proto::{Code, Request};
 use dqlite_store::rusqlite::functions::FunctionFlags;

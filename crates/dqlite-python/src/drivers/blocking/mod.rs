@@ -7,7 +7,7 @@ mod staleness;
 
 use std::time::{Duration, Instant};
 
-use dqlite_client::fd::{Filled, Link, interrupt_timeout};
+use dqlite_client::internal::fd::{Filled, Link, interrupt_timeout};
 use dqlite_proto::outcome::SessionAfter;
 use dqlite_proto::reply_matching::closing_reason;
 use dqlite_proto::{Abandoned, Event, Progress, Ticket, Violation};

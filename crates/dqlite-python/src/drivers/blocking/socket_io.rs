@@ -2,8 +2,8 @@
 
 use std::time::Instant;
 
-use dqlite_client::fd::{self, Filled, Link, Ready};
-use dqlite_client::platform::{AsFd as _, AsRawFd as _};
+use dqlite_client::internal::fd::{self, Filled, Link, Ready};
+use dqlite_client::internal::platform::{AsFd as _, AsRawFd as _};
 use pyo3::prelude::*;
 
 use crate::errors::Loss;

@@ -1,7 +1,7 @@
 //! Backpressure for unfinished results: the socket is not read while enough rows wait, and is read
 //! again when they are taken or another statement is outstanding.
 
-use dqlite_client::platform::AsRawFd as _;
+use dqlite_client::internal::platform::AsRawFd as _;
 use dqlite_proto::Event;
 use pyo3::intern;
 use pyo3::prelude::*;

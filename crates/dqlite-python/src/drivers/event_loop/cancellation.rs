@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use dqlite_client::fd::interrupt_timeout;
+use dqlite_client::internal::fd::interrupt_timeout;
 use dqlite_proto::Progress;
 use pyo3::intern;
 use pyo3::prelude::*;

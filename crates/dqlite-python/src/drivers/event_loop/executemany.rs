@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use dqlite_client::fd::Link;
+use dqlite_client::internal::fd::Link;
 use dqlite_proto::{Event, Violation};
 use pyo3::prelude::*;
 

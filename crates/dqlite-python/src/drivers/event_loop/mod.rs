@@ -10,7 +10,7 @@ mod timer;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dqlite_client::fd::{Filled, Link};
+use dqlite_client::internal::fd::{Filled, Link};
 use dqlite_proto::outcome::SessionAfter;
 use dqlite_proto::{Event, Violation};
 use pyo3::intern;

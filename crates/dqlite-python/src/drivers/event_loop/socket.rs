@@ -1,6 +1,6 @@
 //! The socket of a connection on an event loop: callbacks, writing, closing.
 
-use dqlite_client::platform::AsRawFd as _;
+use dqlite_client::internal::platform::AsRawFd as _;
 use dqlite_proto::Progress;
 use pyo3::intern;
 use pyo3::prelude::*;

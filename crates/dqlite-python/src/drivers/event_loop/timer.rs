@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use dqlite_client::fd::{MIN_SILENCE, SILENCE_TIMEOUT};
+use dqlite_client::internal::fd::{MIN_SILENCE, SILENCE_TIMEOUT};
 use pyo3::intern;
 use pyo3::prelude::*;
 

@@ -15,7 +15,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use dqlite_client::fd::{Closer, Link, interrupt};
+use dqlite_client::internal::fd::{Closer, Link, interrupt};
 use dqlite_proto::reply_matching::closing_reason;
 use dqlite_proto::session::Transaction;
 use dqlite_proto::{Abandoned, Event, Progress, Session, Successor, Ticket, TransactionStatus};

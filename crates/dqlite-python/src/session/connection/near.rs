@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dqlite_client::fd::Filled;
+use dqlite_client::internal::fd::Filled;
 use dqlite_proto::{Outcome, Retry, session};
 use pyo3::prelude::*;
 

@@ -3,7 +3,7 @@
 //! A statement that has succeeded is prepared with its next use. The PREPARE request goes in front
 //! of the text, so it takes no round trip of its own.
 
-use dqlite_client::fd::{Advice, Cache, finalize};
+use dqlite_client::internal::fd::{Advice, Cache, finalize};
 use dqlite_proto::{Event, Request, Response, Session, Ticket};
 
 use crate::statement::Statement;

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use dqlite_client::fd::SLOW_READER_HINT;
+use dqlite_client::internal::fd::SLOW_READER_HINT;
 use dqlite_proto::outcome::SessionAfter;
 use dqlite_proto::{Event, Progress, Ticket};
 use pyo3::prelude::*;

@@ -14,7 +14,9 @@ use std::mem;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dqlite_client::decider::{Call, Cause, Decider, LostTransaction, Policy, Sessions, Setback};
+use dqlite_client::internal::decider::{
+    Call, Cause, Decider, LostTransaction, Policy, Sessions, Setback,
+};
 use dqlite_proto::outcome::{self, RequestContext};
 use dqlite_proto::session::{NearTransaction, Route};
 use dqlite_proto::sql::StatementKind;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dqlite_client::decider::{Block, Cause, Request, Setback, Socket, Step, Verdict};
+use dqlite_client::internal::decider::{Block, Cause, Request, Setback, Socket, Step, Verdict};
 use dqlite_proto::fresh::Refusal;
 use dqlite_proto::{Outcome, Retry, Ticket};
 
