@@ -1,5 +1,8 @@
 //! The dqlite wire protocol: bytes and rules, no sockets, no clock.
 //!
+//! This is an internal crate. Programs use only the types that the client's calls take and return,
+//! such as [`ValueRef`]. The rest may change in any version.
+//!
 //! dqlite is SQLite replicated by raft. A client talks to the leader over one stream. This crate
 //! encodes requests, decodes replies and knows the rules of the protocol. It performs no I/O: the
 //! caller moves the bytes, blocking or not, and passes them to a [`Session`].
@@ -94,7 +97,6 @@
 
 pub mod capture;
 pub mod capture_text;
-mod compat;
 pub mod database_name;
 mod decode_error;
 pub mod encoding;
@@ -122,8 +124,6 @@ pub use bytes::{Bytes, BytesMut};
 pub use capability::{
     Capabilities, FRESH_SESSION, LOCAL_SESSION, NAME_LOCK_HOLDER, SIZED_TEXT_CLIENT,
 };
-#[doc(hidden)]
-pub use compat::*;
 pub use error::{DecodeError, Failure, ProtocolError, Violation};
 pub use extensions::log_position::LogPosition;
 pub use extensions::{
@@ -132,9 +132,7 @@ pub use extensions::{
 };
 pub use framing::{Header, Limits};
 pub use membership::{File, Metadata, NodeInfo, Role};
-pub use message::{
-    AnyRequest, Request, RequestKind, Response, ResponseKind, reply_matching, response,
-};
+pub use message::{Request, RequestKind, Response, ResponseKind, reply_matching, response};
 pub use outcome::{FailureKind, Outcome, Retry};
 pub use params::{Params, ParamsRef};
 pub use result_code::Code;

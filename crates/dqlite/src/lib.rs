@@ -142,14 +142,10 @@ pub use dqlite_client::*;
 #[cfg(all(feature = "embedded", target_os = "linux"))]
 pub use bundled_executable::embedded_executable;
 pub use crash_report::CrashReport;
-#[doc(hidden)]
-pub use dqlite_control::address::of_single_node as single_address;
 pub use dqlite_control::options::{
     Complaint, InitialState, LogLevel, OnDamage, TlsVersion, TrailingStrategy, TwoNode,
 };
 pub use dqlite_control::{FromNode, HandedOver, Options, Stage, State, Tried};
-#[doc(hidden)]
-pub use embedding::place::{Place, stored_address};
 pub use embedding::{Embedded, Embedding};
 pub use log_line::LogLine;
 pub use node::Node;
@@ -157,9 +153,15 @@ pub use node::builder::NodeBuilder;
 pub use node::commands::Changes;
 pub use node_error::NodeError;
 pub use node_state::{EngineInfo, Event, Leader, Stopped};
-#[cfg(target_os = "linux")]
+
+/// What the other crates of this project use beyond the manual. It can change in any version.
 #[doc(hidden)]
-pub use ownership::BorrowedDirectory;
-#[cfg(target_os = "linux")]
-#[doc(hidden)]
-pub use shared_supervisor::supervise_shared;
+pub mod internal {
+    pub use dqlite_control::address::of_single_node as single_address;
+
+    pub use crate::embedding::place::{Place, stored_address};
+    #[cfg(target_os = "linux")]
+    pub use crate::ownership::BorrowedDirectory;
+    #[cfg(target_os = "linux")]
+    pub use crate::shared_supervisor::supervise_shared;
+}

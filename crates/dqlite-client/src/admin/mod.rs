@@ -8,7 +8,7 @@ mod dump;
 pub(crate) mod existence;
 mod membership_change;
 pub(crate) mod reply;
-mod statement_sums;
+pub(crate) mod statement_sums;
 
 pub mod blocking;
 #[cfg(feature = "tokio")]
@@ -16,7 +16,7 @@ pub mod tokio;
 
 use dqlite_proto::message::RequestEffect;
 use dqlite_proto::outcome::{self, Effect, RequestContext};
-use dqlite_proto::{AnyRequest, Event, NodeInfo, Response, Session, Ticket};
+use dqlite_proto::{Event, NodeInfo, Request, Response, Session, Ticket};
 
 use crate::error::{Error, Result};
 use crate::transport::exchange::{Exchange, unexpected};
@@ -24,8 +24,6 @@ use crate::transport::exchange::{Exchange, unexpected};
 pub use databases::{DatabaseInfo, IfExists};
 pub use dqlite_proto::activity::{SessionInfo, StatementInfo};
 pub use dump::{Dump, Piece};
-#[doc(hidden)]
-pub use statement_sums::sum_statements;
 
 /// A node and its address.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -45,10 +43,6 @@ pub struct NodeView {
     pub members: Vec<NodeInfo>,
 }
 
-#[doc(hidden)]
-#[expect(deprecated, reason = "keeps the former path")]
-pub use crate::compat::items::Standing;
-
 /// One request and its reply.
 #[derive(Debug)]
 pub(crate) struct SingleRequest {
@@ -61,14 +55,14 @@ impl SingleRequest {
     /// Queues a request.
     pub(crate) fn start(
         session: &mut Session,
-        request: &AnyRequest<'_>,
+        request: &Request<'_>,
         address: &str,
     ) -> Result<Self> {
         let effect = match request.kind().effect() {
             Some(RequestEffect::Read) => Effect::Read,
             _ => Effect::Write,
         };
-        Ok(Self::queued(session.queue_any(request)?, effect, address))
+        Ok(Self::queued(session.queue(request)?, effect, address))
     }
 
     /// Queues a POSITION. The session keeps its reply.

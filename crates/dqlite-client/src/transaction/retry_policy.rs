@@ -21,10 +21,10 @@ use std::time::{Duration, Instant};
 
 use dqlite_proto::{Outcome, Retry};
 
-use crate::backoff::Backoff;
 use crate::clock;
 use crate::error::{Error, ErrorKind};
 use crate::statement::transaction_state::Behavior;
+use crate::support::backoff::Backoff;
 
 const PAUSE_FIRST: Duration = Duration::from_millis(10);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
@@ -109,10 +109,6 @@ pub struct AttemptError {
     /// True if the COMMIT failed.
     pub commit: bool,
 }
-
-#[doc(hidden)]
-#[expect(deprecated, reason = "keeps the former path")]
-pub use crate::compat::items::{Fault, Rerun};
 
 impl AttemptError {
     /// The data of an error that matter for a retry.

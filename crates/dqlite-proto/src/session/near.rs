@@ -14,7 +14,7 @@ use super::statement_class::{Class, takes_lock};
 use super::transaction::Transaction;
 use super::{Pending, Purpose, Session, Ticket};
 use crate::error::Violation;
-use crate::message::{AnyRequest, RequestKind, Response};
+use crate::message::{Request, RequestKind, Response};
 use crate::outcome::FailureKind;
 use crate::params::Params;
 use crate::sql::StatementKind;
@@ -162,8 +162,8 @@ impl Session {
 
         // A lost session gives no evidence.
         if transaction.needs_evidence()
-            && self.check(&AnyRequest::Evidence).is_ok()
-            && let Ok(ticket) = self.enqueue(&AnyRequest::Evidence, 0, Purpose::Unwanted)
+            && self.check(&Request::Evidence).is_ok()
+            && let Ok(ticket) = self.enqueue(&Request::Evidence, 0, Purpose::Unwanted)
             && let Some(near) = &mut self.near
         {
             near.recorder
@@ -199,7 +199,7 @@ impl Session {
         Ok(())
     }
 
-    fn queue_repeat(&mut self, request: &AnyRequest<'_>) -> Result<(), Violation> {
+    fn queue_repeat(&mut self, request: &Request<'_>) -> Result<(), Violation> {
         if !self.capabilities.supports(request.kind()) {
             return Err(Violation::NoRepeat);
         }
@@ -229,12 +229,7 @@ impl Session {
 // Both sessions.
 impl Session {
     /// Follows a request that was queued just now.
-    pub(super) fn note_for_near(
-        &mut self,
-        ticket: Ticket,
-        request: &AnyRequest<'_>,
-        class: &Class,
-    ) {
+    pub(super) fn note_for_near(&mut self, ticket: Ticket, request: &Request<'_>, class: &Class) {
         if let Some(near) = &mut self.near {
             return near.recorder.queued(ticket, request);
         }

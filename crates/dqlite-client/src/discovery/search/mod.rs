@@ -25,8 +25,8 @@ use std::time::{Duration, Instant};
 use dqlite_proto::{NodeInfo, Role};
 
 use crate::address::Address;
-use crate::backoff::Backoff;
 use crate::error::AttemptKind;
+use crate::support::backoff::Backoff;
 pub(crate) use redirect_policy::RedirectPolicy;
 
 /// Limits of a search.
@@ -112,10 +112,6 @@ pub enum ProbeAnswer {
     /// The server gave no usable answer.
     Failed(AttemptKind, String),
 }
-
-#[doc(hidden)]
-#[expect(deprecated, reason = "keeps the former path")]
-pub use crate::compat::items::Answer;
 
 /// A search for the leader.
 #[derive(Debug)]

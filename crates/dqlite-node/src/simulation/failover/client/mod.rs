@@ -14,12 +14,14 @@ use std::mem;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dqlite_client::decider::{Call, Cause, Decider, LostTransaction, Policy, Sessions, Setback};
+use dqlite_client::internal::decider::{
+    Call, Cause, Decider, LostTransaction, Policy, Sessions, Setback,
+};
 use dqlite_proto::outcome::{self, RequestContext};
 use dqlite_proto::session::{NearTransaction, Route};
 use dqlite_proto::sql::StatementKind;
 use dqlite_proto::{
-    AnyRequest, Failure, Outcome, ParamsRef, Progress, Response, Session, Successor, Ticket,
+    Failure, Outcome, ParamsRef, Progress, Request, Response, Session, Successor, Ticket,
 };
 
 use super::connection::Connection;
@@ -535,7 +537,7 @@ impl World {
 
 fn queue(session: &mut Session, sql: &str) -> Ticket {
     let params = ParamsRef::NONE;
-    let queued = session.queue_any(&AnyRequest::ExecSql { sql, params });
+    let queued = session.queue(&Request::ExecSql { sql, params });
     queued.expect("a live session takes a statement")
 }
 
