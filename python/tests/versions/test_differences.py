@@ -1,4 +1,4 @@
-"""The log has differences of pages while a node runs, and whole pages for older versions."""
+"""The log has differences of pages, and `dqlite convert` gives it whole pages for upstream."""
 
 import re
 import struct
@@ -13,7 +13,7 @@ from dqlite.testing import Cluster
 
 PAGE_BYTES = 4096
 MAX_EXPANDED_BYTES = 8 << 20
-"""A stop replaces a log by a snapshot if its differences expand to more."""
+"""A conversion replaces a log by a snapshot if its differences expand to more."""
 DIFFERENCES = b"\x01\x81"
 """The first bytes of an entry with differences."""
 OPTIONS = {"restart": "never", "on_damage": "fail", "stop_timeout": 120}
@@ -166,7 +166,7 @@ def await_both_checkpoints(conn, node, until):
 
 @pytest.mark.parametrize("threshold_bytes", [128 << 20, 0], ids=["memory", "page_file"])
 @pytest.mark.parametrize(("rows", "is_long"), [(2, False), (100, True)], ids=["short", "long"])
-def test_clean_stop_leaves_no_mark_and_no_differences(
+def test_clean_stop_keeps_the_differences_until_a_conversion(
     rows, is_long, threshold_bytes, tmp_path, until
 ):
     with Cluster(tmp_path, size=1, page_file_threshold_bytes=threshold_bytes, **OPTIONS) as cluster:
@@ -183,12 +183,15 @@ def test_clean_stop_leaves_no_mark_and_no_differences(
         last_snapshot = max(snapshot_indexes(node), default=0)
 
         node.stop()
+        assert has_mark(node)
+        assert differences(node)
+        assert (Path(node.data_dir) / "pages").exists() == (threshold_bytes == 0)
+
+        run_tool("convert", node)
         assert not has_mark(node)
         assert not differences(node)
-        assert (Path(node.data_dir) / "pages").exists() == (threshold_bytes == 0)
         if is_long:
-            snapshot, copy = snapshot_indexes(node)
-            assert snapshot == copy > last_snapshot
+            assert min(snapshot_indexes(node)) > last_snapshot
             assert sum(map(len, read_log(node))) < MAX_EXPANDED_BYTES
 
         node.start()
@@ -239,23 +242,19 @@ def replace_in_page_file(node, old, new):
             pages.write(new)
 
 
-def test_clean_stop_keeps_a_page_whose_old_content_is_damaged(tmp_path, until):
+def test_start_reports_a_page_whose_old_content_is_damaged(tmp_path, until):
     with Cluster(tmp_path, size=1, **PAGED_OPTIONS) as cluster:
         (node,) = cluster.nodes
         with node.connect("app") as conn:
             store_balance(conn, node, until)
             rule_out_checkpoints(node, until)
             update(conn, 2)
-            # Other pages take the place of the old one in the cache.
-            for _ in range(4):
-                conn.fetchval("SELECT length(hex(v)) FROM large")
+        node.stop()
         replace_in_page_file(node, b"the balance", b"THE BALANCE")
 
-        node.stop()
-        assert not has_mark(node)
         node.start()
-        with node.connect("app") as conn:
-            assert conn.fetchval("SELECT n FROM t") == 1002
+        with node.connect("app") as conn, pytest.raises(dqlite.Error, match="damaged"):
+            conn.fetchval("SELECT n FROM t")
 
 
 def test_refused_conversion_keeps_a_page_whose_damage_passes(tmp_path, until):
@@ -313,6 +312,7 @@ def test_member_that_returns_with_whole_pages_catches_up(tmp_path, until):
         until(lambda: has_mark(member))
 
         member.stop()
+        run_tool("convert", member)
         update(conn, 20)
         member = with_whole_pages(cluster, member)
         member.start()

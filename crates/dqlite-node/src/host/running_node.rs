@@ -266,14 +266,8 @@ impl<'a> RunningNode<'a> {
         if let Some(archiving) = self.archiving.take().filter(|_| !given.leadership) {
             archiving.finish(stop.drain).await;
         }
-        let has_stopped = self.stop_raft(stop.raft).await;
+        self.stop_raft(stop.raft).await;
         tracing::debug!("raft stopped after {:?}", begun.elapsed());
-        if has_stopped {
-            self.leave_whole_pages(stop.total.saturating_sub(begun.elapsed()))
-                .await;
-        } else {
-            warn_of_differences("raft has not stopped");
-        }
         let leader = given
             .leader
             .or_else(|| state.leader().map(|(_, address)| address));
@@ -334,8 +328,8 @@ impl<'a> RunningNode<'a> {
             })
     }
 
-    /// Ends the loops, and then raft. Returns false if raft still runs.
-    async fn stop_raft(&mut self, limit: Duration) -> bool {
+    /// Ends the loops, and then raft.
+    async fn stop_raft(&mut self, limit: Duration) {
         self.membership.abort();
         self.tasks.abort_all();
         drop(self.watchdog.take());
@@ -344,29 +338,5 @@ impl<'a> RunningNode<'a> {
         if stopped.is_err() {
             tracing::error!("raft did not stop within {limit:?}");
         }
-        stopped.is_ok()
     }
-
-    /// Makes the directory fit for older versions. This version needs none of that, so the work may
-    /// fail, or end with the process.
-    async fn leave_whole_pages(&self, limit: Duration) {
-        // The work keeps the directory, and so its lock.
-        let node = Arc::clone(&self.node);
-        let work = spawn_blocking(move || node.replica.leave_whole_pages());
-
-        let reason = match timeout(limit, work).await {
-            Ok(Ok(Ok(()))) => return,
-            Ok(Ok(Err(reason))) => reason.to_string(),
-            Ok(Err(panic)) => panic.to_string(),
-            Err(_) => "the time for the stop has ended".to_owned(),
-        };
-        warn_of_differences(&reason);
-    }
-}
-
-fn warn_of_differences(reason: &str) {
-    tracing::warn!(
-        "the log may keep its differences ({reason}); run `dqlite convert` before an older version \
-         opens this directory"
-    );
 }

@@ -18,7 +18,7 @@ pub(crate) struct StopPlan {
     pub(crate) handover: Option<Duration>,
     pub(crate) drain: Duration,
     pub(crate) raft: Duration,
-    /// For the whole stop. The log gets whole pages in the time that the other steps leave.
+    /// For the whole stop.
     pub(crate) total: Duration,
 }
 

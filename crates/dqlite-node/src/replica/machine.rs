@@ -110,7 +110,7 @@ impl Machine {
     }
 
     /// Decides whether the node takes entries with differences. It may do so only if the mark in
-    /// its directory keeps older versions away.
+    /// its directory keeps upstream away.
     pub(crate) fn choose_differences(&self, are_wanted: bool) {
         let directory = &*self.directory;
         let is_marked = format_mark::is_set(directory, Mark::Differences);
@@ -132,20 +132,6 @@ impl Machine {
             Differences::Refused
         });
         self.differences.get_or_init(|| differences);
-    }
-
-    /// Gives the log on the disk whole pages. Raft must have stopped.
-    pub(crate) fn leave_whole_pages(&self) -> io::Result<()> {
-        if !format_mark::is_set(&*self.directory, Mark::Differences)? {
-            return Ok(());
-        }
-
-        let (max_bytes, compress) = (self.host.sizes.segment_bytes, self.compresses_snapshots);
-        let (directory, states) = (&*self.directory, self.store.snapshot());
-        let rewrite =
-            || whole_pages::rewrite_log(directory, &self.page_file, &states, max_bytes, compress);
-        let space = &self.host.space;
-        space.store_snapshot(&self.store, self.store.bytes(), &rewrite)
     }
 
     /// Takes the present states, and returns the work of [`dqlite_raft::Host::expand`] on them.

@@ -149,11 +149,6 @@ impl Replica {
         Ok(replica)
     }
 
-    /// Call this after raft has stopped; see [`crate::storage::whole_pages`].
-    pub(crate) fn leave_whole_pages(&self) -> io::Result<()> {
-        self.machine.leave_whole_pages()
-    }
-
     fn assemble(setup: Setup) -> Result<(Self, dqlite_raft::Config, Environment), Error> {
         let Setup {
             config,

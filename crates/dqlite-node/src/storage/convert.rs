@@ -1,8 +1,7 @@
 //! Turns the directory of a stopped node back into format 1.
 //!
 //! After a crash at any step, this version opens the directory, and a second run completes the
-//! conversion. Older versions open the directory only once all roots and all
-//! differences are gone.
+//! conversion. go-dqlite opens the directory only once all roots and all differences are gone.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,11 +12,11 @@ use dqlite_log::{
     Directory, EntryKind, Loaded, LoadedSnapshot, SEGMENT_BYTES, SystemDirectory, is_lack_of_space,
     snapshot,
 };
-use dqlite_store::{PageFile, Snapshot};
+use dqlite_store::PageFile;
 
 use super::format_mark::{self, Mark};
 use super::inspection::{give_to_owner, lock_directory};
-use super::raft_log::{self, CACHE_BYTES, CheckedSnapshot};
+use super::raft_log::{self, CheckedSnapshot};
 use super::whole_pages;
 use crate::error::HostError;
 
@@ -73,16 +72,7 @@ pub(crate) fn remove_differences(
     drop(loaded);
 
     directory.remove(RESERVE)?;
-    let no_states = Snapshot::default();
-    let page_file = Arc::new(PageFile::new(Arc::clone(directory), CACHE_BYTES));
-    whole_pages::rewrite_log(
-        &**directory,
-        &page_file,
-        &no_states,
-        max_expanded_bytes,
-        true,
-    )
-    .map_err(|it| with_advice(&it))?;
+    whole_pages::rewrite_log(directory, max_expanded_bytes).map_err(|it| with_advice(&it))?;
     raft_log::load(directory)
 }
 

@@ -68,7 +68,7 @@ fn change(directory: &dyn Directory, mark: Mark, is_set: bool) -> io::Result<boo
         return Ok(false);
     }
 
-    // Each start and stop comes here, and leaves the file of another program as it was.
+    // A conversion leaves the file of go-dqlite as it was before the mark.
     let changed = match (mark, is_set) {
         (_, false) => text.replacen(mark.text(), "", 1),
         (Mark::Differences, true) => format!("{DIFFERENCES_MARK}{text}"),

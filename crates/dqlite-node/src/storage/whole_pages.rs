@@ -1,14 +1,10 @@
 //! Turns the differences in the log of a directory back into whole pages.
 //!
-//! A node does this when it stops, and `dqlite convert` after a crash, so that older versions open
-//! the directory. A leader does it in memory, for a member that takes no differences.
+//! `dqlite convert` does this on the disk, so that upstream opens the directory. A leader does it in
+//! memory, for a member that takes no differences.
 //!
-//! A stop has `stop_timeout` for it, or 3 s if the application has ended. If the rewrite fails, or
-//! the node stops during its start, the directory keeps the mark of format 3.
-//!
-//! All three apply the log to a store of their own, because readers can see the node's store. A
-//! leader begins with its present states. A rewrite begins with the snapshot on the disk, because
-//! the node's store may have entries that the disk lacks.
+//! Both apply the log to a store of their own. A leader begins with its present states, and a
+//! rewrite with the snapshot on the disk:
 //!
 //! ```text
 //! before   snapshot │ differences, differences, …, differences │ differences
@@ -40,19 +36,16 @@ pub(crate) fn has_differences<T>(loaded: &Loaded<T>) -> bool {
 
 /// Rewrites the log of a directory whose raft does not run, and removes the directory's mark.
 ///
-/// A log whose differences expand to more than `max_expanded_bytes` is replaced by a snapshot. A
-/// node passes its own page file, because its other threads may still write to that file. It also
-/// passes its `last_states`, which may have the last copy of a page whose old content is damaged.
+/// A log whose differences expand to more than `max_expanded_bytes` is replaced by a snapshot.
 pub(crate) fn rewrite_log(
-    directory: &dyn Directory,
-    page_file: &Arc<PageFile>,
-    last_states: &Snapshot,
+    directory: &Arc<dyn Directory>,
     max_expanded_bytes: u64,
-    compress: bool,
 ) -> io::Result<()> {
+    let page_file = Arc::new(PageFile::new(Arc::clone(directory), CACHE_BYTES));
+    let directory = &**directory;
     let rewrite = |max_expanded_bytes| {
-        let replay = Replay::load(directory, page_file)?;
-        replay.rewrite(directory, last_states, max_expanded_bytes, compress)
+        let replay = Replay::load(directory, &page_file)?;
+        replay.rewrite(directory, max_expanded_bytes)
     };
 
     // The old page of an early entry may be lost, while a later entry has replaced that page or
@@ -100,20 +93,14 @@ pub(crate) fn read_entries(
 }
 
 impl Replay {
-    fn rewrite(
-        &self,
-        directory: &dyn Directory,
-        last_states: &Snapshot,
-        max_expanded_bytes: u64,
-        compress: bool,
-    ) -> io::Result<()> {
+    fn rewrite(&self, directory: &dyn Directory, max_expanded_bytes: u64) -> io::Result<()> {
         let loaded = &self.loaded;
         if let Some(damage) = loaded.damage.first() {
             return Err(io::Error::other(damage.to_string()));
         }
 
         // The repair comes first. An earlier attempt may have left `5-9` with differences beside
-        // its successor `7-9`. This loader ignores `5-9`, but an older one takes it for damage.
+        // its successor `7-9`. This loader ignores `5-9`, but upstream's takes it for damage.
         loaded.repair(directory)?;
         if !has_differences(loaded) {
             return Ok(());
@@ -129,14 +116,13 @@ impl Replay {
         for (_, entry) in after().take_while(|(index, _)| *index <= last) {
             apply(&self.store, entry)?;
         }
-        take_pages(&self.store, last_states);
         if last > base {
-            self.check_last_pages(last, last_states)?;
+            self.check_last_pages(last)?;
         }
 
         let (description, mut state) = (loaded.describe(last), self.store.snapshot());
         let mut write_snapshot =
-            |time_ms| self.write_snapshot(directory, &description, &mut state, time_ms, compress);
+            |time_ms| self.write_snapshot(directory, &description, &mut state, time_ms);
         if last > base {
             write_snapshot(time_ms + 1)?;
         }
@@ -154,10 +140,7 @@ impl Replay {
                 return Ok(None);
             }
             apply(&self.store, entry)?;
-            with_whole_pages(&self.store, entry).or_else(|_| {
-                take_pages(&self.store, last_states);
-                with_whole_pages(&self.store, entry)
-            })
+            with_whole_pages(&self.store, entry)
         })?;
 
         // Without its log, the older snapshot cannot replace a damaged newer one. A copy can.
@@ -175,7 +158,7 @@ impl Replay {
     ///
     /// A snapshot would give such a page up for good. The log keeps its difference, for the day on
     /// which the old content is readable again or another member supplies the page.
-    fn check_last_pages(&self, last: u64, last_states: &Snapshot) -> io::Result<()> {
+    fn check_last_pages(&self, last: u64) -> io::Result<()> {
         let store = new_store(Arc::clone(&self.page_file));
         store.restore(&self.store.snapshot());
         for (index, entry) in self.loaded.entries_after_snapshot() {
@@ -183,7 +166,6 @@ impl Replay {
                 apply(&store, entry)?;
             }
         }
-        take_pages(&store, last_states);
 
         for (name, state) in store.snapshot().databases() {
             state
@@ -199,7 +181,6 @@ impl Replay {
         description: &Description,
         state: &mut Snapshot,
         time_ms: u64,
-        compress: bool,
     ) -> io::Result<()> {
         let root;
         let content: &dyn Content = if self.store.page_file().is_used() {
@@ -211,19 +192,8 @@ impl Replay {
         };
 
         snapshot::write(directory, description, time_ms, |name| {
-            snapshot::write_data(directory, name, content, compress)
+            snapshot::write_data(directory, name, content, true)
         })
-    }
-}
-
-/// Gives each page whose difference cannot be applied the content that it has in `last_states`, if
-/// that is the result of the difference.
-fn take_pages(store: &Store, last_states: &Snapshot) {
-    let others: BTreeMap<_, _> = last_states.databases().collect();
-    for (name, state) in store.snapshot().databases() {
-        if let Some(other) = others.get(name) {
-            state.take_pages_from(other);
-        }
     }
 }
 

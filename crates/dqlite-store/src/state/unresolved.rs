@@ -159,16 +159,6 @@ impl State {
         numbers
     }
 
-    /// Resolves each difference that cannot be applied with the page of another state, if the
-    /// checksum proves that page.
-    pub fn take_pages_from(&self, other: &Self) {
-        for number in self.unresolvable_pages() {
-            if let Ok(Some(page)) = other.page(number) {
-                self.resolve_with(number, &page);
-            }
-        }
-    }
-
     /// Returns true if this page is only known by a difference that nobody has resolved.
     pub(crate) fn has_unresolved(&self, number: u32) -> bool {
         matches!(self.overlay.get(number), Some(Content::Unresolved(it)) if it.page().is_none())

@@ -169,7 +169,7 @@ fn single_node_answers_after_a_crash_and_after_a_stop() {
     let next = session.question();
 
     cluster.kill(only).unwrap();
-    for _ in ["crash", "stop, which gives the log whole pages"] {
+    for _ in ["crash", "stop"] {
         cluster.start_node(only).unwrap();
         let mut session = Resumed::open(&address, None);
         assert_eq!(session.ask(question), reply);

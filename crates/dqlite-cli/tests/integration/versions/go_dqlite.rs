@@ -21,6 +21,8 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tempfile::TempDir;
 
+use crate::fixtures::trio::convert;
+
 const EXECUTABLE: &str = env!("CARGO_BIN_EXE_dqlite");
 const TIMEOUT: Duration = Duration::from_mins(1);
 /// As the program creates it.
@@ -66,14 +68,27 @@ impl Lab {
         self.directory.path().join("data").join(address)
     }
 
-    /// Starts the program with the libdqlite of its Debian release.
-    fn demo(&self, address: &str, join: &[&str]) -> Demo {
-        let api = ports::free_address().unwrap();
+    /// The program with the libdqlite of its Debian release.
+    fn demo_command(&self, address: &str, api: &str) -> Command {
         let libraries = format!("usr/lib/{}-linux-gnu", std::env::consts::ARCH);
         let mut command = Command::new(&self.demo);
         command.env("LD_LIBRARY_PATH", self.directory.path().join(libraries));
-        command.args(["--api", &api, "--db", address, "--dir"]);
+        command.args(["--api", api, "--db", address, "--dir"]);
         command.arg(self.directory.path().join("data"));
+        command
+    }
+
+    /// Returns the error with which the program refuses to start.
+    fn refusal_of_demo(&self, address: &str) -> String {
+        let api = ports::free_address().unwrap();
+        let output = self.demo_command(address, &api).output().unwrap();
+        assert!(!output.status.success(), "{output:?}");
+        String::from_utf8(output.stderr).unwrap()
+    }
+
+    fn demo(&self, address: &str, join: &[&str]) -> Demo {
+        let api = ports::free_address().unwrap();
+        let mut command = self.demo_command(address, &api);
         for other in join {
             command.args(["--join", other]);
         }
@@ -189,6 +204,7 @@ fn long_tier_directory_moves_from_go_dqlite_and_back() {
     drop(connection);
     let stopped = node.stop().unwrap();
     assert!(!stopped.killed, "{stopped:?}");
+    convert(&directory);
     let ours = ["info.yaml", "cluster.yaml"].map(|name| text(&directory, name));
     assert_eq!(ours, theirs);
 
@@ -202,7 +218,7 @@ fn long_tier_directory_moves_from_go_dqlite_and_back() {
 }
 
 #[test]
-fn long_tier_go_dqlite_opens_our_directory() {
+fn long_tier_go_dqlite_opens_our_directory_only_after_a_conversion() {
     let lab = Lab::new();
     let place = ports::free_address().unwrap();
     let node = lab.node(&place, &[]);
@@ -214,6 +230,10 @@ fn long_tier_go_dqlite_opens_our_directory() {
     drop(connection);
     node.stop().unwrap();
     let directory = lab.data_dir(&place);
+    let refusal = lab.refusal_of_demo(&place);
+    assert!(refusal.contains("info.yaml"), "{refusal}");
+
+    convert(&directory);
     assert_eq!(
         text(&directory, "info.yaml"),
         format!("ID: 3297041220608546238\nAddress: {place}\nRole: 0\n")

@@ -5,11 +5,13 @@
     reason = "helpers of tests fail by panicking, too"
 )]
 
-use std::process::Command;
-
+use dqlite::blocking::Connection;
+use dqlite::{Config, Node};
 use dqlite_testkit::cluster::await_that;
+use dqlite_testkit::ports;
+use dqlite_testkit::stock_cluster::{StockNode, StockOptions};
 
-use crate::fixtures::trio::{Program, Trio};
+use crate::fixtures::trio::{Program, TIMEOUT, Trio, convert};
 
 const BALLAST: usize = 10;
 
@@ -80,6 +82,42 @@ fn send_snapshot(founder: Program, leads: Program, follows: Program) {
 
 mod mixed {
     use super::*;
+
+    /// libdqlite does not read the mark in `info.yaml`. It stops at the first entry with differences.
+    #[test]
+    fn unmodified_node_starts_on_our_directory_only_after_a_conversion() {
+        let directory = tempfile::tempdir().unwrap();
+        let address = ports::free_address().unwrap();
+        let node = Node::builder(&address, directory.path())
+            .executable(env!("CARGO_BIN_EXE_dqlite"))
+            .start()
+            .unwrap();
+        node.wait_ready(TIMEOUT).unwrap();
+        let mut connection = node.connect_blocking("app").unwrap();
+        connection
+            .execute("CREATE TABLE t AS SELECT 0 AS n", ())
+            .unwrap();
+        for _ in 0..5 {
+            connection.execute("UPDATE t SET n = n + 1", ()).unwrap();
+        }
+        drop(connection);
+        node.stop().unwrap();
+
+        let options = StockOptions {
+            id: Some(node.id()),
+            address: Some(address.clone()),
+            data_dir: Some(directory.path().to_owned()),
+            ..StockOptions::default()
+        };
+        StockNode::start(&options).unwrap_err();
+
+        convert(directory.path());
+        let _unmodified = StockNode::start(&options).unwrap();
+        let config = Config::parse(&address).unwrap().with_database("app");
+        let mut connection = Connection::open(&config).unwrap();
+        let n: i64 = connection.query_scalar("SELECT n FROM t", ()).unwrap();
+        assert_eq!(n, 5);
+    }
 
     #[test]
     fn long_tier_directories_go_to_unmodified_nodes_and_back_under_writes() {
@@ -196,9 +234,7 @@ mod upgrade {
         await_page_files(&trio);
         trio.stop(0);
 
-        let mut convert = Command::new(env!("CARGO_BIN_EXE_dqlite"));
-        convert.arg("convert").arg(trio.directory(0));
-        assert!(convert.status().unwrap().success());
+        convert(&trio.directory(0));
         assert!(!trio.files(0).contains("pages"));
 
         trio.start(0, Program::Released);

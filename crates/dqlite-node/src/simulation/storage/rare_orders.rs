@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dqlite_log::names::PAGES;
-use dqlite_log::{BadBlock, BadWrite};
+use dqlite_log::{BadBlock, BadWrite, Directory};
 use dqlite_raft::{Differences, StateMachine as _};
 use dqlite_store::{Access, BlockRequest, Connection, Error, Host as _, PendingCommit};
 
@@ -14,6 +14,7 @@ use super::{NO_PAGE_FILE, Storage, Trouble};
 use crate::simulation::World;
 use crate::simulation::clients::{open, query};
 use crate::simulation::scenario::Versions;
+use crate::storage::whole_pages;
 
 const FOLLOWER: usize = 2;
 /// The member of a cluster of one.
@@ -318,11 +319,13 @@ fn long_tier_follower_whose_attempt_has_failed_gets_the_newest_state() {
 #[test]
 fn long_tier_follower_that_starts_on_a_full_disk_takes_differences() {
     for mut world in clusters_with_rows(Trouble::OtherProgram, 30) {
-        // A clean stop removes the mark.
-        let stopped = Arc::clone(&world.servers[FOLLOWER].running().machine);
         world.servers[FOLLOWER].is_kept_off = true;
         world.kill(FOLLOWER, Duration::ZERO);
-        stopped.leave_whole_pages().unwrap();
+
+        // A conversion removes the mark.
+        let directory: Arc<dyn Directory> =
+            Arc::new(world.servers[FOLLOWER].disk.directory.clone());
+        whole_pages::rewrite_log(&directory, world.scenario.segment_bytes).unwrap();
         fill_disk(&world, FOLLOWER, 0);
 
         world.start_all();
