@@ -64,7 +64,7 @@ impl NodeContext {
         };
         let mut others = addresses.to_vec();
         others.retain(|address| !self.is_own(address));
-        let limit = self.live.get(|config, _| config.leader_probe_limit);
+        let limit = self.live.get(|config| config.leader_probe_limit);
         leader_search::find(hint.as_deref(), &others, limit as usize, ask).await
     }
 

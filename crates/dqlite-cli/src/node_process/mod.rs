@@ -24,7 +24,6 @@ use dqlite_control::{
     ToNodeProcess, VERSION, exit, read as read_message, write as write_message,
 };
 use dqlite_node::command::Command;
-use dqlite_node::config::ExtraConfig;
 use dqlite_node::in_flight::InFlight;
 use dqlite_node::{HostError, LIBDQLITE_VERSION, exit_now, host};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
@@ -90,7 +89,7 @@ fn serve(parent: &Parent, started: Instant) -> i32 {
 
 /// Reads the options and configures the process. Returns `None` if the application ended before it
 /// sent options.
-fn prepare(lines: &mut impl BufRead) -> Result<Option<(NodeConfig, ExtraConfig)>, HostError> {
+fn prepare(lines: &mut impl BufRead) -> Result<Option<NodeConfig>, HostError> {
     let Some(mut options) = read_options(lines)? else {
         return Ok(None);
     };
@@ -100,7 +99,7 @@ fn prepare(lines: &mut impl BufRead) -> Result<Option<(NodeConfig, ExtraConfig)>
     let config = NodeConfig::from_options(&options).map_err(HostError::Config)?;
     log::to_stderr(config.log_level);
     raise_descriptor_limit();
-    Ok(Some((config, ExtraConfig::read_checked(&options))))
+    Ok(Some(config))
 }
 
 /// The event about libdqlite, which is a part of this executable.
@@ -157,7 +156,7 @@ fn raise_descriptor_limit() {
 
 /// Runs the host, with one thread that reads commands and one that writes events.
 fn run_host(
-    config: (NodeConfig, ExtraConfig),
+    config: NodeConfig,
     process: host::ProcessResources,
     lines: BufReader<Stdin>,
     parent: &Parent,

@@ -5,7 +5,7 @@ use std::fmt;
 use serde_json::Value;
 
 use super::value_type::without_secrets;
-use super::{ExtraConfig, InitialState, NodeConfig, OptionSpec, ValueType, find, is_given};
+use super::{InitialState, NodeConfig, OptionSpec, ValueType, find, is_given};
 use crate::{Options, address};
 
 /// The shortest valid `admin_token`.
@@ -154,10 +154,9 @@ fn contradictions(options: &Options) -> Vec<Complaint> {
         }
         _ => {}
     }
-    let extra = ExtraConfig::read_checked(options);
     let of_clusters = [
-        ("elastic", extra.elastic),
-        ("discovery_address", extra.discovery_address.is_some()),
+        ("elastic", config.elastic),
+        ("discovery_address", config.discovery_address.is_some()),
     ];
     for (option, _) in of_clusters.iter().filter(|(_, is_set)| *is_set && is_alone) {
         complain(
@@ -170,13 +169,13 @@ fn contradictions(options: &Options) -> Vec<Complaint> {
         found.push(Complaint::missing("secret", &reason));
     }
     found.extend(missing_tls_files(options));
-    found.extend(wrong_admin_token(&config, &extra));
-    found.extend(missing_http_file(&extra));
+    found.extend(wrong_admin_token(&config));
+    found.extend(missing_http_file(&config));
     found
 }
 
-fn missing_http_file(extra: &ExtraConfig) -> Option<Complaint> {
-    let option = match (&extra.http_cert, &extra.http_key) {
+fn missing_http_file(config: &NodeConfig) -> Option<Complaint> {
+    let option = match (&config.http_cert, &config.http_key) {
         (Some(_), None) => "http_key",
         (None, Some(_)) => "http_cert",
         _ => return None,
@@ -185,8 +184,8 @@ fn missing_http_file(extra: &ExtraConfig) -> Option<Complaint> {
     Some(Complaint::missing(option, reason))
 }
 
-fn wrong_admin_token(config: &NodeConfig, extra: &ExtraConfig) -> Option<Complaint> {
-    let (option, reason) = match (&config.admin_token, &extra.admin_token_file) {
+fn wrong_admin_token(config: &NodeConfig) -> Option<Complaint> {
+    let (option, reason) = match (&config.admin_token, &config.admin_token_file) {
         (Some(_), Some(_)) => ("admin_token", "and admin_token_file exclude each other"),
         (Some(token), _) if token.len() < MIN_TOKEN_BYTES => {
             ("admin_token", "must have at least 16 characters")

@@ -1,6 +1,6 @@
 //! The options of a node: one table of names, types, ranges and defaults.
 //!
-//! An option is a row in `table.rs`. The row defines the field of [`NodeConfig`], [`ExtraConfig`]
+//! An option is a row in `table.rs`. The row defines the field of [`NodeConfig`]
 //! or [`SupervisorOptions`], the check of its value, whether it can be changed at run time, and
 //! its description in `dqlite node --help`, the builder and the manual. `cargo test -p
 //! dqlite-control` says which generated documentation is out of date.
@@ -25,7 +25,7 @@ pub use enums::{
     TwoNode,
 };
 pub use retention::apply_units;
-pub use table::{ExtraConfig, Id, NodeConfig, SharingOptions, SupervisorOptions, UnixSocket};
+pub use table::{Id, NodeConfig, SharingOptions, SupervisorOptions, UnixSocket};
 pub use value_type::ValueType;
 #[doc(hidden)]
 pub use value_type::portable_revoked_names;

@@ -245,11 +245,6 @@ options! {
         slow_statement_ms: u32 = 0, Integer(0, u32::MAX as u64), at_runtime;
         /// The maximum number of nodes that are asked for the leader at the same time.
         leader_probe_limit: u32 = 10, Integer(1, 256), at_runtime;
-    }
-    /// Further options of the node process. Programs may name all fields of [`NodeConfig`], so that
-    /// gets no more.
-    #[non_exhaustive]
-    ExtraConfig {
         /// With more data, the node moves it from memory to the page file, once. By default
         /// 128 MiB, or a quarter of `memory_limit_bytes` if that is less.
         page_file_threshold_bytes: Option<u64> = None, Integer(0, 500 * MIB);
@@ -438,13 +433,6 @@ impl NodeConfig {
             UnixSocket::Enabled(true) => Some(self.data_dir.join("node.sock")),
             UnixSocket::At(path) => Some(path.clone()),
         }
-    }
-}
-
-impl ExtraConfig {
-    /// Reads options that were checked against [`NodeConfig::OPTIONS`].
-    pub fn read_checked(options: &Options) -> Self {
-        Self::read(options)
     }
 }
 

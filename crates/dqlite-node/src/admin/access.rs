@@ -19,7 +19,7 @@ use super::activity::Sight;
 use super::console::guard::Users;
 use super::console::key::Key;
 use super::token::Token;
-use crate::config::{Complaint, ExtraConfig, NodeConfig, address};
+use crate::config::{Complaint, NodeConfig, address};
 use crate::error::HostError;
 use crate::storage::data_dir::DataDir;
 use crate::tls::{Security, is_loopback};
@@ -62,7 +62,6 @@ impl Access {
     /// Reads the options. Returns `None` if there is no admin listener.
     pub(super) fn new(
         config: &NodeConfig,
-        extra: &ExtraConfig,
         security: &Security,
         directory: &DataDir,
     ) -> Result<Option<Self>, HostError> {
@@ -71,7 +70,7 @@ impl Access {
         };
         let address = address::to_listen_on(given).unwrap_or_else(|_| given.clone());
         let host = address::host(&address);
-        let token = Token::new(config, extra)?;
+        let token = Token::new(config)?;
         let tls = security.tls().filter(|_| !is_loopback(&host)).cloned();
         if !is_loopback(&host) && tls.is_none() && token.is_none() {
             let reason = "other machines can reach it: set admin_token, or secret or tls_cert";
@@ -171,7 +170,6 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         Access::new(
             &config,
-            &ExtraConfig::read_checked(options.as_object().unwrap()),
             &Security::default(),
             &DataDir::open(folder.path(), &config.address).unwrap(),
         )
@@ -242,7 +240,6 @@ mod tests {
             let folder = tempfile::tempdir().unwrap();
             let access = Access::new(
                 &config,
-                &ExtraConfig::read_checked(options.as_object().unwrap()),
                 &Security::load(&config).unwrap(),
                 &DataDir::open(folder.path(), &config.address).unwrap(),
             );

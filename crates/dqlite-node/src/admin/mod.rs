@@ -37,8 +37,8 @@ use self::activity::Activity;
 use self::observations::Observations;
 use self::pages::Pages;
 use self::sql::Sql;
+use crate::config::NodeConfig;
 use crate::config::runtime::RuntimeOptions;
-use crate::config::{ExtraConfig, NodeConfig};
 use crate::error::HostError;
 use crate::node_context::NodeContext;
 use crate::status::node_state::NodeState;
@@ -57,13 +57,13 @@ pub(crate) struct AdminListener {
 impl AdminListener {
     /// Starts to listen if the options contain an address for it.
     pub(crate) fn start(
-        (config, extra): (&NodeConfig, &ExtraConfig),
+        config: &NodeConfig,
         directory: &DataDir,
         state: &Arc<NodeState>,
         security: &Security,
         live: &Arc<RuntimeOptions>,
     ) -> Result<Option<Self>, HostError> {
-        let Some(access) = Access::new(config, extra, security, directory)? else {
+        let Some(access) = Access::new(config, security, directory)? else {
             return Ok(None);
         };
         let address = access.address().to_owned();

@@ -9,7 +9,7 @@ use dqlite_client::internal::whole_file::{self, Limit};
 use dqlite_control::options::MIN_TOKEN_BYTES;
 use parking_lot::Mutex;
 
-use crate::config::{Complaint, ExtraConfig, NodeConfig};
+use crate::config::{Complaint, NodeConfig};
 use crate::error::HostError;
 
 #[derive(Debug)]
@@ -21,8 +21,8 @@ pub(super) struct Token {
 
 impl Token {
     /// Returns `None` if the options contain no token.
-    pub(super) fn new(config: &NodeConfig, extra: &ExtraConfig) -> Result<Option<Self>, HostError> {
-        let file = extra.admin_token_file.as_deref();
+    pub(super) fn new(config: &NodeConfig) -> Result<Option<Self>, HostError> {
+        let file = config.admin_token_file.as_deref();
         let text = match file {
             None => config.admin_token.clone(),
             Some(path) => Some(read(path).map_err(|reason| {

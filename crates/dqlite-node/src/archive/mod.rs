@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout_at};
 
 use self::page_source::PageSource;
 use crate::config::runtime::RuntimeOptions;
-use crate::config::{Complaint, ExtraConfig};
+use crate::config::{Complaint, NodeConfig};
 use crate::error::HostError;
 use crate::replica::Replica;
 use crate::status::node_state::NodeState;
@@ -34,11 +34,11 @@ pub(crate) struct Archiving {
 }
 
 /// The archive that the options name. Nothing is contacted, so an outage stops no node.
-pub(crate) fn open(extra: &ExtraConfig) -> Result<Option<Archive>, HostError> {
-    let Some(place) = &extra.archive else {
+pub(crate) fn open(config: &NodeConfig) -> Result<Option<Archive>, HostError> {
+    let Some(place) = &config.archive else {
         return Ok(None);
     };
-    let opened = Archive::open(&place.to_string_lossy(), extra.archive_key_file.as_deref());
+    let opened = Archive::open(&place.to_string_lossy(), config.archive_key_file.as_deref());
     opened.map(Some).map_err(|error| {
         HostError::Config(vec![Complaint {
             option: "archive".to_owned(),
@@ -57,7 +57,7 @@ impl Archiving {
     ) -> Option<Self> {
         let own_state = Arc::clone(state);
         let warn = move |text: String| own_state.warn("archive", format!("archive: {text}"));
-        let (archive, keep) = options.get(|_, extra| (open(extra), extra.archive_keep));
+        let (archive, keep) = options.get(|config| (open(config), config.archive_keep));
         let archive = archive.map_err(|error| warn(error.to_string())).ok()??;
         if let Some(line) = archive.describe_credentials() {
             tracing::info!("{line}");

@@ -154,7 +154,7 @@ impl State {
         let Timing::Limited { default } = self.timing else {
             return None;
         };
-        timeout(self.settings.live.get(|config, _| config.statement_timeout)).or(default)
+        timeout(self.settings.live.get(|config| config.statement_timeout)).or(default)
     }
 
     pub(super) fn is_ordered_to_end(&self) -> bool {

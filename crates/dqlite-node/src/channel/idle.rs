@@ -164,7 +164,7 @@ impl State {
             timeout(
                 settings
                     .live
-                    .get(|config, _| config.idle_in_transaction_timeout),
+                    .get(|config| config.idle_in_transaction_timeout),
             )
         });
         let limit = |timeout: Option<Duration>, reason, words| {

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use dqlite_control::Options;
-use dqlite_control::options::{ExtraConfig, NodeConfig, TraceSql};
+use dqlite_control::options::{NodeConfig, TraceSql};
 use parking_lot::RwLock;
 use serde_json::Value;
 use tracing::Level;
@@ -14,7 +14,7 @@ use crate::status::statement_times::StatementTimes;
 /// The current values, readable by all threads.
 #[derive(Debug)]
 pub(crate) struct RuntimeOptions {
-    current: RwLock<(NodeConfig, ExtraConfig)>,
+    current: RwLock<NodeConfig>,
     /// Copies for the path of each statement, which takes no lock.
     trace_sql: AtomicU32,
     slow_statement_ms: AtomicU32,
@@ -23,9 +23,9 @@ pub(crate) struct RuntimeOptions {
 }
 
 impl RuntimeOptions {
-    pub(crate) fn new(config: &NodeConfig, extra: &ExtraConfig) -> Self {
+    pub(crate) fn new(config: &NodeConfig) -> Self {
         Self {
-            current: RwLock::new((config.clone(), extra.clone())),
+            current: RwLock::new(config.clone()),
             trace_sql: AtomicU32::new(config.trace_sql as u32),
             slow_statement_ms: AtomicU32::new(config.slow_statement_ms),
             statement_times: config.admin_address.is_some().then(StatementTimes::default),
@@ -34,9 +34,8 @@ impl RuntimeOptions {
 
     /// Applies changes that were checked.
     pub(crate) fn change(&self, options: &Options) {
-        let (config, extra) = &mut *self.current.write();
+        let mut config = self.current.write();
         config.change(options);
-        extra.change(options);
         let (trace_sql, slow_statement_ms) = (config.trace_sql as u32, config.slow_statement_ms);
         self.trace_sql.store(trace_sql, Ordering::Relaxed);
         self.slow_statement_ms
@@ -44,9 +43,8 @@ impl RuntimeOptions {
     }
 
     /// Reads current values.
-    pub(crate) fn get<T>(&self, read: impl FnOnce(&NodeConfig, &ExtraConfig) -> T) -> T {
-        let (config, extra) = &*self.current.read();
-        read(config, extra)
+    pub(crate) fn get<T>(&self, read: impl FnOnce(&NodeConfig) -> T) -> T {
+        read(&self.current.read())
     }
 
     pub(crate) fn statement_times(&self) -> Option<&StatementTimes> {
@@ -89,7 +87,7 @@ impl RuntimeOptions {
         let options = NodeConfig::OPTIONS.iter();
         let options = options.filter(|option| option.changes_at_runtime);
         let names = options.map(|option| option.name);
-        let value = |name| self.get(|config, extra| config.value(name).or(extra.value(name)));
+        let value = |name| self.get(|config| config.value(name));
         let names = names.filter(|name| *name != "log_level");
         names.map(|name| (name, value(name))).collect()
     }
@@ -106,7 +104,7 @@ mod tests {
         let options = json!({"address": "h:1", "data_dir": "/n", "slow_statement_ms": 7});
         let options = options.as_object().unwrap();
         let config = NodeConfig::from_options(options).unwrap();
-        let current = RuntimeOptions::new(&config, &ExtraConfig::read_checked(options));
+        let current = RuntimeOptions::new(&config);
         let change = |options: Value| current.change(options.as_object().unwrap());
         assert!(current.logs_statements());
         assert_eq!(current.trace_level(), None);

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use crate::command::Command;
+use crate::config::NodeConfig;
 use crate::config::runtime::RuntimeOptions;
-use crate::config::{ExtraConfig, NodeConfig};
 use crate::replica::Replica;
 use crate::server::status_document;
 use crate::status::node_state::NodeState;
@@ -21,16 +21,11 @@ pub(crate) struct CommandHandler {
 }
 
 impl CommandHandler {
-    pub(crate) fn new(
-        state: &Arc<NodeState>,
-        security: &Security,
-        config: &NodeConfig,
-        extra: &ExtraConfig,
-    ) -> Self {
+    pub(crate) fn new(state: &Arc<NodeState>, security: &Security, config: &NodeConfig) -> Self {
         let handler = Self {
             state: Arc::clone(state),
             security: security.clone(),
-            live: Arc::new(RuntimeOptions::new(config, extra)),
+            live: Arc::new(RuntimeOptions::new(config)),
         };
         handler.apply_tls_revoked();
         handler
@@ -67,7 +62,7 @@ impl CommandHandler {
     }
 
     fn tls_revoked(&self) -> Vec<String> {
-        self.live.get(|_, extra| extra.tls_revoked.clone())
+        self.live.get(|config| config.tls_revoked.clone())
     }
 
     fn apply_tls_revoked(&self) {

@@ -8,7 +8,7 @@ use tokio::task::spawn_blocking;
 
 use super::commands::CommandHandler;
 use super::recovery;
-use crate::config::{ExtraConfig, NodeConfig};
+use crate::config::NodeConfig;
 use crate::error::HostError;
 use crate::membership::discovery::NodeIdentity;
 use crate::replica::{Network, Replica, Setup};
@@ -36,19 +36,13 @@ pub(super) async fn launch_or_rejoin(
 }
 
 /// The setup of a replica that reaches no other node.
-pub(super) fn offline(
-    config: &NodeConfig,
-    extra: ExtraConfig,
-    dir: &DataDir,
-    identity: &NodeIdentity,
-) -> Setup {
+pub(super) fn offline(config: &NodeConfig, dir: &DataDir, identity: &NodeIdentity) -> Setup {
     Setup {
         own: Peer {
             id: identity.id,
             address: config.address.clone(),
         },
         directory: dir.path().to_owned(),
-        extra,
         network: None,
         config: config.clone(),
     }
@@ -68,12 +62,7 @@ async fn launch(
     });
     let setup = Setup {
         network,
-        ..offline(
-            config,
-            handler.live.get(|_, extra| extra.clone()),
-            dir,
-            identity,
-        )
+        ..offline(config, dir, identity)
     };
     let started = spawn_blocking(move || Replica::start(setup)).await;
     let started = started.map_err(|panic| HostError::Bug(panic.to_string()))?;

@@ -37,10 +37,7 @@ fn follow(node: &NodeContext, available: Option<u64>) {
 
     if let Some(bytes) = limit.filter(|_| limit != before) {
         tracing::info!("the memory limit is now {} MiB", bytes >> 20);
-        let (config, extra) = node
-            .live
-            .get(|config, extra| (config.clone(), extra.clone()));
-        node.replica.follow_memory_limit(&config, &extra);
+        node.replica.follow_memory_limit(&node.config);
         release_free_memory();
     }
 }

@@ -39,7 +39,7 @@ use self::running_node::{BEAT, End, RunningNode};
 use self::stop::StopPlan;
 use crate::admin::AdminListener;
 use crate::command::{Bye, Command};
-use crate::config::{ExtraConfig, Id, NodeConfig};
+use crate::config::{Id, NodeConfig};
 use crate::error::{HostError, StartRefusal};
 use crate::membership::discovery::{self, NodeIdentity};
 use crate::node_context::NodeContext;
@@ -68,20 +68,20 @@ pub struct ProcessResources {
 /// socket and the lock are then released, unless raft did not stop in time. It then
 /// keeps a thread forever, so the process must exit without waiting for it.
 pub async fn run(
-    (config, extra): (NodeConfig, ExtraConfig),
+    config: NodeConfig,
     process: ProcessResources,
     events: mpsc::Sender<FromNode>,
     mut commands: mpsc::Receiver<Command>,
 ) -> Result<Bye, HostError> {
     let security = Security::load(&config)?.with_sources(&config).await;
-    crate::archive::open(&extra)?;
-    load_extensions(&extra.extensions)?;
+    crate::archive::open(&config)?;
+    load_extensions(&config.extensions)?;
     let state = NodeState::new(events, &config.address, process.started, process.build);
     let state = Arc::new(state);
     // Raft's self-test comes later. If it fails, this warning may explain why.
     warn_if_unpinned(&state);
-    let handler = CommandHandler::new(&state, &security, &config, &extra);
-    let (dir, plan) = open((&config, &extra), &state).await?;
+    let handler = CommandHandler::new(&state, &security, &config);
+    let (dir, plan) = open(&config, &state).await?;
     dqlite_store::set_data_directory(dir.path());
     load_revocations(&dir, &state);
     if let Err(reason) = dqlite_store::report_crashes() {
@@ -91,14 +91,14 @@ pub async fn run(
     let _renewal = CertificateReloader::begin(every, &security, &state);
     let sessions = SessionSettings::new(&config, Arc::clone(&handler.live), process.in_flight);
     let mut server = Server::bind(
-        (&config, &extra),
+        &config,
         plan.members(),
         Arc::clone(&state),
         security.clone(),
         sessions,
     )
     .await?;
-    let admin = AdminListener::start((&config, &extra), &dir, &state, &security, &handler.live)?;
+    let admin = AdminListener::start(&config, &dir, &state, &security, &handler.live)?;
     let (identity, joining) = match plan {
         StartPlan::Restart {
             info,
@@ -106,18 +106,11 @@ pub async fn run(
             joining,
         } => (NodeIdentity::known(info.id, members), joining),
         StartPlan::NewAddress { info, members } => (
-            new_address::change(&config, &extra, &dir, info, members).await?,
+            new_address::change(&config, &dir, info, members).await?,
             false,
         ),
         first => {
-            let identified = start_anew(
-                (&config, &extra),
-                &dir,
-                first,
-                &state,
-                &security,
-                &mut server,
-            );
+            let identified = start_anew(&config, &dir, first, &state, &security, &mut server);
             let identity = tokio::select! {
                 identity = identified => identity?,
                 _ = StopPlan::asked(&mut commands, &handler) => return Ok(StopPlan::early(&state)),
@@ -233,7 +226,7 @@ async fn with_beats<T>(state: &NodeState, work: impl Future<Output = T>) -> T {
 
 /// Finds or bootstraps a cluster and writes the new identity to the directory.
 async fn start_anew(
-    (config, extra): (&NodeConfig, &ExtraConfig),
+    config: &NodeConfig,
     dir: &DataDir,
     plan: StartPlan,
     state: &NodeState,
@@ -248,7 +241,7 @@ async fn start_anew(
     if !discovery::others(config).is_empty() {
         server.open(config);
     }
-    let all = extra.discovery_address.as_deref();
+    let all = config.discovery_address.as_deref();
     let identified = discovery::identify(config, all, state, &server.backend, security);
     let identity = with_beats(state, identified).await?;
     identity.store(dir, &config.address)?;
@@ -256,10 +249,7 @@ async fn start_anew(
 }
 
 /// Locks the directory and decides how to start.
-async fn open(
-    (config, extra): (&NodeConfig, &ExtraConfig),
-    state: &NodeState,
-) -> Result<(DataDir, StartPlan), HostError> {
+async fn open(config: &NodeConfig, state: &NodeState) -> Result<(DataDir, StartPlan), HostError> {
     let (path, address) = (config.data_dir.clone(), config.address.clone());
     let opened = spawn_blocking(move || {
         let dir = DataDir::open(&path, &address)?;
@@ -271,7 +261,7 @@ async fn open(
     let dir = opened.map_err(|panic| HostError::Bug(panic.to_string()))??;
     refuse_unfinished_restore(&dir)?;
     recovery::set_diverged_data_aside(&dir, &config.address, state)?;
-    if extra.elastic {
+    if config.elastic {
         return_if_left(&dir, &config.address, state)?;
     }
     let wanted = ConfiguredIdentity {

@@ -15,7 +15,7 @@ use tokio::task::spawn_blocking;
 use super::launch::offline;
 use super::recovery;
 use crate::archive::lineage;
-use crate::config::{ExtraConfig, NodeConfig};
+use crate::config::NodeConfig;
 use crate::error::{HostError, StartRefusal};
 use crate::membership::discovery::NodeIdentity;
 use crate::replica::{Replica, Setup};
@@ -27,7 +27,6 @@ use crate::storage::raft_log::force_only_member;
 /// if the cluster has other members.
 pub(super) async fn change(
     config: &NodeConfig,
-    extra: &ExtraConfig,
     dir: &DataDir,
     info: StoredIdentity,
     members: Vec<NodeInfo>,
@@ -38,7 +37,7 @@ pub(super) async fn change(
     };
     let (id, mut identity) = (info.id, NodeIdentity::known(info.id, members));
     recovery::check(dir)?;
-    let old = offline(&former, extra.clone(), dir, &identity);
+    let old = offline(&former, dir, &identity);
     let (path, address) = (dir.path().to_owned(), config.address.clone());
     let changed = spawn_blocking(move || change_in_log(old, &path, &address)).await;
     let changed = changed.map_err(|panic| HostError::Bug(panic.to_string()))?;

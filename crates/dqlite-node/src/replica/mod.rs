@@ -54,7 +54,7 @@ use self::records::member_directories::MemberDirectories;
 use self::sizes::Sizes;
 use self::store_host::StoreHost;
 use self::traffic::RaftTraffic;
-use crate::config::{ExtraConfig, NodeConfig};
+use crate::config::NodeConfig;
 use crate::peer::ClusterTopology;
 use crate::peer::affiliation::{Affiliation, Standing};
 use crate::peer::cluster_id::ClusterId;
@@ -81,7 +81,6 @@ const CHANGE_TIMEOUT: Duration = Duration::from_hours(1);
 #[derive(Debug)]
 pub(crate) struct Setup {
     pub(crate) config: NodeConfig,
-    pub(crate) extra: ExtraConfig,
     pub(crate) own: Peer,
     pub(crate) directory: PathBuf,
     /// `None` while a directory is repaired.
@@ -134,7 +133,7 @@ pub(crate) struct Replica {
 impl Replica {
     /// Loads the directory and starts raft. Much data takes time.
     pub(crate) fn start(setup: Setup) -> Result<Self, Error> {
-        let wants_differences = setup.network.is_some() && !setup.extra.whole_pages;
+        let wants_differences = setup.network.is_some() && !setup.config.whole_pages;
         let (mut replica, config, environment) = Self::assemble(setup)?;
         replica
             .raft
@@ -152,7 +151,6 @@ impl Replica {
     fn assemble(setup: Setup) -> Result<(Self, dqlite_raft::Config, Environment), Error> {
         let Setup {
             config,
-            extra,
             own,
             directory,
             network,
@@ -161,7 +159,7 @@ impl Replica {
         let affiliation = Arc::new(Affiliation::new(cluster_id_file::read(&directory, own.id)));
         let memory = Arc::new(memory_limit::budget(&config));
         memory_limit::limit_heaps(&memory);
-        let sizes = Sizes::new(&config, &extra, memory.limit());
+        let sizes = Sizes::new(&config, memory.limit());
         let files = Arc::new(SystemDirectory::at(&directory)?);
         let machine = Machine::new(&config, sizes, raft.clone(), Arc::clone(&memory), files);
         let machine = Arc::new(machine);
@@ -209,8 +207,8 @@ impl Replica {
     }
 
     /// Divides the memory again, after a change of its limit.
-    pub(crate) fn follow_memory_limit(&self, config: &NodeConfig, extra: &ExtraConfig) {
-        let sizes = Sizes::new(config, extra, self.memory.limit());
+    pub(crate) fn follow_memory_limit(&self, config: &NodeConfig) {
+        let sizes = Sizes::new(config, self.memory.limit());
         self.machine.resize(sizes);
     }
 

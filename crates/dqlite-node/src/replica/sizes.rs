@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use dqlite_raft::Compaction;
 
-use crate::config::{ExtraConfig, NodeConfig, TrailingStrategy};
+use crate::config::{NodeConfig, TrailingStrategy};
 
 const MIB: u64 = 1 << 20;
 pub(crate) const DEFAULT_THRESHOLD_BYTES: u64 = 128 * MIB;
@@ -84,7 +84,7 @@ pub(crate) struct Sizes {
 }
 
 impl Sizes {
-    pub(crate) fn new(config: &NodeConfig, extra: &ExtraConfig, memory_limit: Option<u64>) -> Self {
+    pub(crate) fn new(config: &NodeConfig, memory_limit: Option<u64>) -> Self {
         let data_bytes = memory_limit.map(|limit| limit / DATA_PARTS);
         let default_threshold = data_bytes.unwrap_or(u64::MAX).min(DEFAULT_THRESHOLD_BYTES);
         let log_bytes = (memory_limit.unwrap_or(u64::MAX) / LOG_PARTS).max(MIB);
@@ -98,8 +98,10 @@ impl Sizes {
             segment_bytes: dqlite_log::SEGMENT_BYTES,
             disk_reserve_bytes: LOG_RESERVE_BYTES + 4 * pause_bytes,
             snapshot_timeout: SNAPSHOT_TIMEOUT,
-            threshold_bytes: extra.page_file_threshold_bytes.unwrap_or(default_threshold),
-            cache_bytes: (extra.page_cache_bytes.or(data_bytes)).unwrap_or(UNLIMITED_CACHE_BYTES),
+            threshold_bytes: config
+                .page_file_threshold_bytes
+                .unwrap_or(default_threshold),
+            cache_bytes: (config.page_cache_bytes.or(data_bytes)).unwrap_or(UNLIMITED_CACHE_BYTES),
             log_bytes: log_bytes.min(MAX_LOG_BYTES),
             small_data_log_bytes: pause_bytes.max(log_bytes.min(MAX_LOG_BYTES)),
             changed_bytes: (log_bytes / 2).clamp(log_bytes.min(MAX_LOG_BYTES), MAX_CHANGED_BYTES),
@@ -188,17 +190,14 @@ mod tests {
     #[test]
     fn sizes_follow_the_memory_limit_up_to_their_maximum() {
         let options = Options::new();
-        let (config, extra) = (
-            NodeConfig::read_checked(&options),
-            ExtraConfig::read_checked(&options),
-        );
+        let config = NodeConfig::read_checked(&options);
         for (limit, expected) in [
             (Some(96), [24, 24, 6, 3]),
             (Some(768), [128, 192, 32, 24]),
             (Some(16_384), [128, 4096, 32, 64]),
             (None, [128, 1024, 32, 64]),
         ] {
-            let sizes = Sizes::new(&config, &extra, limit.map(|it| it * MIB));
+            let sizes = Sizes::new(&config, limit.map(|it| it * MIB));
             let log = sizes.compaction(Data::Paged(MIB), u64::MAX);
             let found = [
                 sizes.threshold_bytes,
@@ -221,7 +220,7 @@ mod tests {
         let options = Options::new();
         let config = NodeConfig::read_checked(&options);
         let limits = |memory: u64, data| {
-            let sizes = Sizes::new(&config, &ExtraConfig::read_checked(&options), Some(memory));
+            let sizes = Sizes::new(&config, Some(memory));
             let log = sizes.compaction(data, 1000 * MIB);
             (log.after_bytes / MIB, log.after_backlog_bytes / MIB)
         };

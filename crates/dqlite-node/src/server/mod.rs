@@ -43,7 +43,7 @@ use self::listener::Listeners;
 use self::registry::{Capacity, Origin, Registry};
 use self::trust::Trust;
 use crate::channel::{ChannelSettings, Socket, TcpOptions};
-use crate::config::{ExtraConfig, NodeConfig};
+use crate::config::NodeConfig;
 use crate::error::HostError;
 use crate::peer::authorization::PeerAuthorizer;
 use crate::peer::client::PeerClient;
@@ -122,7 +122,7 @@ pub(crate) struct LocalConnector(Arc<Shared>);
 
 impl Server {
     pub(crate) async fn bind(
-        (config, extra): (&NodeConfig, &ExtraConfig),
+        config: &NodeConfig,
         members: &[NodeInfo],
         state: Arc<NodeState>,
         security: Security,
@@ -136,9 +136,9 @@ impl Server {
             own_channels: Arc::new(own_channels.without_idle_timeout()),
             backend: backend.subscribe(),
             authorizer: PeerAuthorizer::new(security.clone()),
-            trust: Trust::new(config, extra, &security),
+            trust: Trust::new(config, &security),
             security,
-            registry: Registry::new(capacity(config, extra, &state)),
+            registry: Registry::new(capacity(config, &state)),
             certified: CertifiedConnections::default(),
             logged: LogLimiter::default(),
             strangers_logged: LogLimiter::default(),
@@ -151,7 +151,7 @@ impl Server {
             state,
         });
         Ok(Self {
-            http: http::listen(&shared, config, extra)?,
+            http: http::listen(&shared, config)?,
             backend,
             shared,
             listeners,
@@ -290,10 +290,10 @@ impl Shared {
 }
 
 /// The configured maximum, or less if there are not enough descriptors.
-fn capacity(config: &NodeConfig, extra: &ExtraConfig, state: &NodeState) -> Capacity {
+fn capacity(config: &NodeConfig, state: &NodeState) -> Capacity {
     let descriptors = getrlimit(Resource::RLIMIT_NOFILE).map_or(1024, |(soft, _)| soft);
     let reserve = (descriptors / 16).clamp(MIN_RESERVE, MAX_RESERVE);
-    let each = match extra.http_address {
+    let each = match config.http_address {
         Some(_) => FDS_EACH + FDS_EACH_FOR_HTTP,
         None => FDS_EACH,
     };
@@ -310,7 +310,7 @@ fn capacity(config: &NodeConfig, extra: &ExtraConfig, state: &NodeState) -> Capa
     // Relays get the descriptors that are left on a leader. Half of its clients may be streams,
     // each with a wakeup, and it needs no sockets to another leader.
     let clients = u64::from(room.min(asked));
-    let each_on_leader = FDS_EACH + u64::from(extra.http_address.is_some());
+    let each_on_leader = FDS_EACH + u64::from(config.http_address.is_some());
     let taken = FDS_KEPT + reserve + clients * each_on_leader + clients.div_ceil(2);
     let left = descriptors.saturating_sub(taken);
     let relays = left.min(2 * clients).max(MIN_RELAYS);

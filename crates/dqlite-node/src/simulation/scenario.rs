@@ -7,7 +7,7 @@ use dqlite_store::PAGE_BYTES;
 use fastrand::Rng;
 use serde_json::json;
 
-use crate::config::{ExtraConfig, NodeConfig};
+use crate::config::NodeConfig;
 use crate::replica::sizes::Sizes;
 
 /// The most members of a cluster.
@@ -223,10 +223,12 @@ impl Scenario {
 
     /// The sizes of a process with the smallest cache.
     pub(super) fn sizes(&self, threshold_bytes: u64) -> Sizes {
-        let mut extra = ExtraConfig::read_checked(&Options::new());
-        (extra.page_file_threshold_bytes, extra.page_cache_bytes) =
-            (Some(threshold_bytes), Some(0));
-        let mut sizes = Sizes::new(&self.config, &extra, None).pausing_after(self.pause_bytes);
+        let config = NodeConfig {
+            page_file_threshold_bytes: Some(threshold_bytes),
+            page_cache_bytes: Some(0),
+            ..self.config.clone()
+        };
+        let mut sizes = Sizes::new(&config, None).pausing_after(self.pause_bytes);
         if let Some(bytes) = self.log_bytes {
             sizes = sizes.with_log_of(bytes);
         }

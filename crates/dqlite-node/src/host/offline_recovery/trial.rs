@@ -12,7 +12,7 @@ use dqlite_raft::Peer;
 use dqlite_store::{State, Store};
 
 use crate::archive::lineage;
-use crate::config::{ExtraConfig, NodeConfig};
+use crate::config::NodeConfig;
 use crate::error::HostError;
 use crate::replica::{Replica, Setup};
 use crate::resources::memory_limit;
@@ -86,17 +86,15 @@ fn as_leader<T>(
 }
 
 fn setup(info: &StoredIdentity, directory: &Path) -> Setup {
-    let config = NodeConfig {
+    let mut config = NodeConfig {
         snapshot_threshold: SNAPSHOT_THRESHOLD,
         ..NodeConfig::read_checked(&Options::new())
     };
     // The node's own threshold is not known, so the format stays if the memory allows it.
-    let mut extra = ExtraConfig::read_checked(&Options::new());
     let memory = memory_limit::budget(&config).limit().unwrap_or(u64::MAX);
-    extra.page_file_threshold_bytes = Some(MAX_DATA_BYTES.min(memory / 2));
+    config.page_file_threshold_bytes = Some(MAX_DATA_BYTES.min(memory / 2));
     Setup {
         config,
-        extra,
         own: Peer {
             id: info.id,
             address: info.address.clone(),

@@ -169,14 +169,14 @@ mod tests {
     use dqlite_control::Options;
 
     use super::*;
-    use crate::config::{ExtraConfig, NodeConfig};
+    use crate::config::NodeConfig;
 
     const MIB: u64 = 1 << 20;
 
     fn sizes() -> Sizes {
         let options = Options::new();
         let config = NodeConfig::read_checked(&options);
-        Sizes::new(&config, &ExtraConfig::read_checked(&options), None)
+        Sizes::new(&config, None)
     }
 
     fn paged(free: u64, reusable: u64) -> Statistics {

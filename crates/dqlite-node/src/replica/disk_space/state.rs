@@ -144,7 +144,7 @@ mod tests {
     use dqlite_control::Options;
 
     use super::*;
-    use crate::config::{ExtraConfig, NodeConfig};
+    use crate::config::NodeConfig;
 
     const MIB: u64 = 1 << 20;
 
@@ -152,7 +152,7 @@ mod tests {
     fn taken_from(allocations: &mut Allocations, bytes: u64, demand: Demand) -> u64 {
         let options = Options::new();
         let config = NodeConfig::read_checked(&options);
-        let sizes = Sizes::new(&config, &ExtraConfig::read_checked(&options), None);
+        let sizes = Sizes::new(&config, None);
         allocations.resize_entry(&mut DiskClaim::default(), bytes, demand, sizes)
     }
 

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use self::relay_link::RelayLink;
 use super::Shared;
 use crate::channel::{Channel, Closed};
-use crate::config::{Complaint, ExtraConfig, NodeConfig, address};
+use crate::config::{Complaint, NodeConfig, address};
 use crate::error::HostError;
 use crate::resources::disk_health::assessment::Problem;
 use crate::status::node_state::NodeState;
@@ -41,13 +41,12 @@ struct ThisNode {
 pub(super) fn listen(
     shared: &Arc<Shared>,
     config: &NodeConfig,
-    extra: &ExtraConfig,
 ) -> Result<Option<Listener>, HostError> {
-    let Some(given) = &extra.http_address else {
+    let Some(given) = &config.http_address else {
         return Ok(None);
     };
     let address = address::to_listen_on(given).unwrap_or_else(|_| given.clone());
-    let access = access(&address, config, extra, &shared.security)?;
+    let access = access(&address, config, &shared.security)?;
 
     let failed = |reason| HostError::bind_option("http_address", &address, &reason);
     let socket = TcpListener::bind(&address).map_err(failed)?;
@@ -86,28 +85,23 @@ pub(super) fn service(shared: &Arc<Shared>) -> io::Result<Arc<Service>> {
         state: Arc::clone(&shared.state),
         security: shared.security.clone(),
         searched: Mutex::new(Instant::now()),
-        drops_keep_rows: options.get(|_, extra| extra.http_drops_keep_rows),
+        drops_keep_rows: options.get(|config| config.http_drops_keep_rows),
     });
     let metrics = Arc::clone(&shared.state.http);
     let service = Service::start(node, shared.registry.max_clients(), metrics)?;
     Ok(Arc::clone(slot.insert(Arc::new(service))))
 }
 
-fn access(
-    address: &str,
-    config: &NodeConfig,
-    extra: &ExtraConfig,
-    security: &Security,
-) -> Result<Access, HostError> {
+fn access(address: &str, config: &NodeConfig, security: &Security) -> Result<Access, HostError> {
     let complain = |option, value: &str, reason: String| {
         HostError::Config(vec![Complaint::new(option, &value.into(), reason)])
     };
-    if let Some(name) = &extra.http_database {
+    if let Some(name) = &config.http_database {
         check_database(name).map_err(|why| complain("http_database", name, why.to_string()))?;
     }
 
     // The certificate that is made from a secret has a name that is in nobody's URL.
-    let certificate = match (&extra.http_cert, &extra.http_key) {
+    let certificate = match (&config.http_cert, &config.http_key) {
         (Some(cert), Some(key)) => {
             // Clients show tokens instead of certificates, so the list of authorities is unused.
             let files = Files::new(cert.clone()).with_identity(cert.clone(), key.clone());
@@ -121,7 +115,7 @@ fn access(
     };
 
     let host = address::host(address);
-    let has_networks = extra
+    let has_networks = config
         .trusted_networks
         .as_ref()
         .is_some_and(|it| !it.is_empty());
@@ -132,7 +126,7 @@ fn access(
     }
 
     let needs_tls = security.tls().is_some() || certificate.is_some();
-    let allows_plain = !needs_tls || is_loopback(&host) || extra.http_behind_proxy;
+    let allows_plain = !needs_tls || is_loopback(&host) || config.http_behind_proxy;
     if !allows_plain && certificate.is_none() {
         let reason = "tokens would cross the network unencrypted: set http_cert and http_key, or \
                       http_behind_proxy";
@@ -140,12 +134,12 @@ fn access(
     }
 
     let mut hosts = vec![host, address::host(&config.address)];
-    hosts.extend_from_slice(&extra.http_hosts);
+    hosts.extend_from_slice(&config.http_hosts);
     Ok(Access {
         certificate,
         allows_plain,
         hosts,
-        database: extra.http_database.clone(),
+        database: config.http_database.clone(),
     })
 }
 

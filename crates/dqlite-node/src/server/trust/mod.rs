@@ -27,7 +27,7 @@ use self::hosts::{Hosts, Relation};
 use self::rules::Situation;
 use self::sessions::RemoteSessions;
 use super::Shared;
-use crate::config::{ExtraConfig, NodeConfig, address};
+use crate::config::{NodeConfig, address};
 use crate::peer::introduction::Introduction;
 use crate::session::failures::failure;
 use crate::status::counters::RefusalReason;
@@ -49,10 +49,10 @@ pub(super) struct Trust {
 }
 
 impl Trust {
-    pub(super) fn new(config: &NodeConfig, extra: &ExtraConfig, security: &Security) -> Self {
-        let has_plain_http = security.tls().is_none() && extra.http_address.is_some();
-        let networks = extra.trusted_networks.iter().flatten();
-        let listed = config.cluster.iter().chain(&extra.discovery_address);
+    pub(super) fn new(config: &NodeConfig, security: &Security) -> Self {
+        let has_plain_http = security.tls().is_none() && config.http_address.is_some();
+        let networks = config.trusted_networks.iter().flatten();
+        let listed = config.cluster.iter().chain(&config.discovery_address);
         Self {
             is_needed: security.is_exposed() || has_plain_http,
             // The options are checked.
