@@ -65,7 +65,7 @@ test-mixed: build-tests ## clusters with unmodified nodes: entries, snapshots an
 
 .PHONY: test-upgrade
 test-upgrade: build-tests $(DQLITE_RELEASED_EXECUTABLE) ## upgrades clusters of the released commit one node at a time, under writes
-	cargo nextest run --locked --status-level pass --run-ignored all -E 'test(/^versions::mixed_clusters::upgrade::/)'
+	cargo nextest run --locked --status-level pass --run-ignored all -E 'test(/^versions::.*::upgrade::/)'
 
 $(DQLITE_RELEASED_EXECUTABLE):
 	source=$$(mktemp -d); trap 'rm -rf "$$source"' EXIT; \

@@ -251,7 +251,6 @@ class Node(NodeProperties):
         log_level: str | None = None,
         trace_sql: str | None = None,
         slow_statement_ms: int | None = None,
-        leader_probe_limit: int | None = None,
         timeout: float = ANSWER_TIMEOUT_S,
         **options: object,
     ) -> None:
@@ -266,7 +265,6 @@ class Node(NodeProperties):
             "log_level": log_level,
             "trace_sql": trace_sql,
             "slow_statement_ms": slow_statement_ms,
-            "leader_probe_limit": leader_probe_limit,
         }
         self.native.set(options_json(present(named | options)), timeout)
 

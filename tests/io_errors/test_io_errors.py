@@ -38,7 +38,7 @@ OPTIONS = {
     "snapshot_trailing": 8,
     "restart": "never",
     "on_damage": "fail",
-    "handover_on_stop": False,
+    "handover_timeout": 0,
     "ready_grace": 0,
     "roles_interval": 0.1,
     "stop_timeout": 2,

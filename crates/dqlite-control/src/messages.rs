@@ -78,9 +78,6 @@ pub enum ToNode {
         /// Log statements that take longer than this; 0 logs none.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         slow_statement_ms: Option<u64>,
-        /// The number of nodes that the leader search asks at the same time.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        leader_probe_limit: Option<u32>,
     },
     /// Read the certificate files again.
     ReloadTls {

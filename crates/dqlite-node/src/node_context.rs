@@ -20,6 +20,9 @@ use crate::storage::data_dir::DataDir;
 use crate::tls::Security;
 use dqlite_control::Missing;
 
+/// The number of nodes that are asked for the leader at the same time.
+const MAX_PROBES: usize = 10;
+
 /// The running node, shared by its loops.
 #[derive(Debug)]
 pub(crate) struct NodeContext {
@@ -35,7 +38,7 @@ pub(crate) struct NodeContext {
 
 impl NodeContext {
     /// Connects to the leader of this node's cluster. Asks this node first, then all `addresses`,
-    /// up to `leader_probe_limit` at the same time.
+    /// up to [`MAX_PROBES`] at the same time.
     ///
     /// The error lists the reason for each address.
     pub(crate) async fn find_leader(
@@ -64,8 +67,7 @@ impl NodeContext {
         };
         let mut others = addresses.to_vec();
         others.retain(|address| !self.is_own(address));
-        let limit = self.live.get(|config| config.leader_probe_limit);
-        leader_search::find(hint.as_deref(), &others, limit as usize, ask).await
+        leader_search::find(hint.as_deref(), &others, MAX_PROBES, ask).await
     }
 
     /// This node, for a comparison with others.

@@ -38,8 +38,6 @@ pub struct Config {
     /// A follower waits between one and two of these for a message, and longer under pressure. No
     /// lease is longer.
     pub election_timeout: Duration,
-    /// The size of writes to the log; `None` is 4 KiB.
-    pub block_bytes: Option<usize>,
     /// Compresses new snapshots. Both formats are read.
     pub compress_snapshots: bool,
     /// The size of a segment of the log, usually [`dqlite_log::SEGMENT_BYTES`].

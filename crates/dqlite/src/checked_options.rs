@@ -28,7 +28,6 @@ pub(crate) struct CheckedOptions {
     sent: Options,
     app: App,
     sharing: Option<Sharing>,
-    has_own_restart_limit: bool,
     pub(crate) owner: Owner,
 }
 
@@ -50,7 +49,7 @@ pub(crate) struct SupervisorPlan {
     pub(crate) options: Options,
     pub(crate) app: App,
     pub(crate) start_timeout: Duration,
-    pub(crate) restart: RestartRules,
+    pub(crate) restart: RestartPolicy,
     pub(crate) sharing: Option<Sharing>,
     pub(crate) owner: Owner,
 }
@@ -61,16 +60,6 @@ pub(crate) struct Sharing {
     pub(crate) data_dir: PathBuf,
     /// The options of the node and of the supervisor.
     pub(crate) options: Options,
-}
-
-/// The options `restart` and `restart_limit`.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct RestartRules {
-    pub(crate) enabled: bool,
-    pub(crate) max_crashes: u32,
-    pub(crate) window: Duration,
-    /// True if the program has set the limit.
-    pub(crate) has_own_limit: bool,
 }
 
 impl CheckedOptions {
@@ -119,7 +108,6 @@ impl CheckedOptions {
     pub(crate) fn trusted(mut options: Options, app: App) -> Self {
         let node = NodeConfig::read_checked(&options);
         let supervisor = SupervisorOptions::read_checked(&options);
-        let has_own_restart_limit = is_given(&options, "restart_limit");
         let sharing = SharingOptions::read_checked(&options)
             .shared
             .then(|| Sharing {
@@ -134,7 +122,6 @@ impl CheckedOptions {
             sent: options,
             app,
             sharing,
-            has_own_restart_limit,
             owner: Owner::Program,
         }
     }
@@ -229,7 +216,6 @@ impl CheckedOptions {
     pub(crate) fn plan(&self, start_timeout: Duration) -> Result<SupervisorPlan, NodeError> {
         let options = &self.supervisor;
         let executable = executable::find(options.executable.as_deref()).map_err(no_executable)?;
-        let (max_crashes, window) = options.restart_limit;
         Ok(SupervisorPlan {
             launch: Launch {
                 executable,
@@ -240,12 +226,7 @@ impl CheckedOptions {
             start_timeout,
             sharing: self.sharing.clone(),
             owner: self.owner,
-            restart: RestartRules {
-                enabled: options.restart == RestartPolicy::OnCrash,
-                max_crashes,
-                window: Duration::from_secs_f64(window),
-                has_own_limit: self.has_own_restart_limit,
-            },
+            restart: options.restart,
         })
     }
 

@@ -152,7 +152,7 @@ pub use crash_report::CrashReport;
 #[doc(hidden)]
 pub use dqlite_control::address::of_single_node as single_address;
 pub use dqlite_control::options::{
-    Complaint, InitialState, LogLevel, OnDamage, TlsVersion, TrailingStrategy, TwoNode,
+    Complaint, InitialState, LogLevel, OnDamage, TlsVersion, TwoNode,
 };
 #[cfg(all(feature = "embedded", target_os = "linux"))]
 pub use embedded::embedded_executable;

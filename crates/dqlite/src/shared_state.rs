@@ -128,7 +128,6 @@ impl RunResult {
 pub(crate) struct StopRequest {
     pub(crate) requested_at: Instant,
     pub(crate) deadline: Instant,
-    pub(crate) handover: bool,
 }
 
 /// The steps of a start.

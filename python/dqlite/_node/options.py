@@ -46,9 +46,6 @@ class NodeOptions(TypedDict, total=False):
         grows under pressure. All nodes need the same value.
     busy_timeout_ms: integer, 0 to 3600000; default 5000
         How long a write waits while another transaction holds the write lock.
-    group_commit: true or false; default true
-        Transactions that end while a log entry is replicated share the next entry. With
-        `false`, each transaction has its own.
     snapshot_threshold: integer, 1 to 130000; default 65000
         The maximum number of log entries between two snapshots. The cost of the log usually
         triggers a snapshot earlier. If only `snapshot_trailing` is set, the default is 1024.
@@ -56,10 +53,6 @@ class NodeOptions(TypedDict, total=False):
         The maximum number of log entries that remain after a snapshot, for lagging nodes. At
         least `snapshot_threshold`. The size of the log can leave fewer. If only
         `snapshot_threshold` is set, the default is 8192.
-    snapshot_trailing_strategy: static, dynamic; default static
-        With `dynamic`, fewer log entries remain if they are larger than the snapshot.
-    copy_above_bytes: integer, 65536 to 524288000; default 268435456
-        Has no effect: a member fetches every snapshot in chunks.
     copy_bytes_per_second: integer, 0 to 1099511627776; default 0
         The maximum rate at which this node fetches a snapshot from the leader; 0 means no
         limit.
@@ -68,12 +61,8 @@ class NodeOptions(TypedDict, total=False):
         default 80 % of the memory of the machine or container; 0 means no limit.
     snapshot_compression: true or false
         Compresses new snapshots, which is the default. Both formats are read.
-    block_size_bytes: power of two, 512 to 262144
-        Writes to the log are multiples of this size; by default 4 KiB.
     auto_recovery: true or false
         Has no effect: a node always drops a torn last write, and never a corrupt one.
-    worker_threads: integer, 4 to 128; default 16
-        Has no effect: each client has its own thread.
     on_damage: rejoin, fail; default rejoin
         What to do with corrupt data while the other voters have a leader: `rejoin` moves the
         data aside and rejoins, `fail` does not start.
@@ -90,10 +79,9 @@ class NodeOptions(TypedDict, total=False):
     offline_after: seconds, 0.5 to 3600; default 10
         A member that does not respond for this long loses its role to another one. At least two
         election timeouts.
-    handover_on_stop: true or false; default true
-        Transfers leadership and the role of voter before the node stops.
     handover_timeout: seconds, 0 to 60; default 8
-        The timeout of that transfer. It includes up to 5 s for open writing transactions.
+        Before a stop, the node has this long to transfer leadership and the role of voter; 0
+        disables the transfer. It includes up to 5 s for open writing transactions.
     secret: text
         A secret that all nodes and clients of the cluster share. It enables TLS without
         certificate files. `dqlite secret new` creates one. The default is `DQLITE_SECRET`.
@@ -114,14 +102,6 @@ class NodeOptions(TypedDict, total=False):
         Only certificates with one of these names may change members and roles and copy
         databases. `*.` at the start of a name stands for one label. If empty, all valid
         certificates may.
-    tls_reload_interval: seconds, 1 to 3600; default 10
-        The interval between checks for changed certificate files.
-    tls_max_stream_age: seconds, 0 to 31536000; default 86400
-        Connections between nodes are reopened after this time, so that certificates are checked
-        again; 0 disables it.
-    watchdog_timeout: seconds, 0 to 3600; default 5
-        The process is restarted if raft's thread is stuck for this long; 0 disables it. At
-        least two election timeouts.
     max_connections: integer, 1 to 100000; default 1024
         The maximum number of connections that use a database. Operators and other nodes connect
         beyond it.
@@ -130,10 +110,6 @@ class NodeOptions(TypedDict, total=False):
     max_reply_bytes: integer, 67108864 to 1073741824; default 1073741824
         The maximum size of a row, of a dump, and of all rows that a write returns outside a
         transaction. Rounded up to a power of two, and at least `max_frame_bytes`.
-    handshake_timeout: seconds, 0.1 to 3600; default 5
-        A new connection is closed if it does not send a valid handshake within this time.
-    idle_timeout: seconds, 0 to 604800; default 0
-        A connection without a request for this long is closed; 0 disables it.
     idle_in_transaction_timeout: seconds, 0 to 604800; default 300
         A connection without a request for this long is closed if a transaction is open; 0
         disables it.
@@ -143,15 +119,10 @@ class NodeOptions(TypedDict, total=False):
         writer waiting, or has passed `statement_timeout`.
     statement_timeout: seconds, 0 to 604800; default 0
         A statement that runs longer is interrupted; 0 disables it.
-    local_reads: true or false; default true
-        Has no effect: every query reads the node's own memory.
     keepalive: three integers, 1 to 32767; default 3, 3, 3
         TCP keep-alive of client connections: idle seconds, seconds between probes, and the
         number of probes. A client that keeps writers waiting is probed each second, and gets a
         quarter of that time since its last answer, but at least 3 s.
-    user_timeout_ms: integer, 0 to 4294967295; default 30000
-        A connection is closed if the client does not acknowledge sent data for this long; 0
-        uses the default of the system.
     admin_address: HOST:PORT
         The address at which the node serves health checks, metrics and the web console over
         HTTP. By default there is none. Beyond loopback it needs TLS or `admin_token`.
@@ -165,8 +136,6 @@ class NodeOptions(TypedDict, total=False):
         parameters.
     slow_statement_ms: integer, 0 to 4294967295; default 0
         Logs statements that take longer than this; 0 logs none.
-    leader_probe_limit: integer, 1 to 256; default 10
-        The maximum number of nodes that are asked for the leader at the same time.
     page_file_threshold_bytes: integer, 0 to 524288000
         With more data, the node moves it from memory to the page file, once. By default 128
         MiB, or a quarter of `memory_limit_bytes` if that is less.
@@ -177,7 +146,7 @@ class NodeOptions(TypedDict, total=False):
         Keeps whole pages in the log instead of their differences, as upstream does. While one
         voter or stand-by has this option, it holds for the whole cluster.
     admin_token_file: path
-        A file that contains the admin token. It is reloaded every `tls_reload_interval`.
+        A file that contains the admin token. It is reloaded when it has changed.
     tls_revoked: list of names, IP addresses or *.DOMAIN
         Limited credentials and certificates with one of these names are refused, and their
         connections are closed. Give all nodes the same list.
@@ -221,8 +190,6 @@ class NodeOptions(TypedDict, total=False):
     http_drops_keep_rows: true or false; default false
         Over HTTP, `DROP TABLE` ignores foreign keys, so a tool can rebuild a table that has
         child rows. Otherwise such a drop is refused. Give all nodes the same value.
-    engine: path
-        Has no effect, like `DQLITE_ENGINE`: raft and SQLite are part of the executable.
     executable: path
         The executable `dqlite`. By default the supervisor searches `DQLITE_EXECUTABLE`, the
         directory of the running executable and `PATH`; Python uses that of its package.
@@ -234,11 +201,8 @@ class NodeOptions(TypedDict, total=False):
     stop_timeout: seconds, 1 to 3600; default 15
         The timeout for a node to stop. After that its process is killed.
     restart: on-crash, never; default on-crash
-        Restarts the process after a crash.
-    restart_limit: crashes, seconds; default 5, 60
-        The node stays down after more than this number of crashes within this number of
-        seconds. The default does not count kills from outside, and never keeps an embedded node
-        down.
+        Restarts the process after a crash. A node that is not embedded stays down after more
+        than five crashes in a minute. Kills from outside do not count.
     env: names and values
         Additional environment variables of the process.
     shared: true or false; default false
@@ -253,22 +217,16 @@ class NodeOptions(TypedDict, total=False):
     initial_state: Literal["auto", "new", "existing"] | None
     failure_domain: int | None
     weight: int | None
-    group_commit: bool | None
     snapshot_threshold: int | None
     snapshot_trailing: int | None
-    snapshot_trailing_strategy: Literal["static", "dynamic"] | None
-    copy_above_bytes: int | None
     copy_bytes_per_second: int | None
     memory_limit_bytes: int | None
-    block_size_bytes: int | None
-    worker_threads: int | None
     manage_roles: bool | None
     voters: int | None
     standbys: int | None
     two_node: Literal["standby", "spare", "voters"] | None
     roles_interval: float | None
     offline_after: float | None
-    handover_on_stop: bool | None
     handover_timeout: float | None
     secret: str | None
     secret_file: Path | None
@@ -278,26 +236,18 @@ class NodeOptions(TypedDict, total=False):
     tls_server_name: str | None
     tls_min_version: Literal["1.3", "1.2"] | None
     tls_admin: Sequence[str] | None
-    tls_reload_interval: float | None
-    tls_max_stream_age: float | None
-    watchdog_timeout: float | None
     max_connections: int | None
     max_frame_bytes: int | None
     max_reply_bytes: int | None
-    handshake_timeout: float | None
-    idle_timeout: float | None
     idle_in_transaction_timeout: float | None
     progress_timeout: float | None
     statement_timeout: float | None
-    local_reads: bool | None
     keepalive: tuple[int, int, int] | None
-    user_timeout_ms: int | None
     admin_address: str | None
     admin_token: str | None
     log_level: Literal["error", "warn", "info", "debug", "trace"] | None
     trace_sql: Literal["off", "error", "warn", "info", "debug", "trace"] | None
     slow_statement_ms: int | None
-    leader_probe_limit: int | None
     page_file_threshold_bytes: int | None
     page_cache_bytes: int | None
     whole_pages: bool | None
@@ -317,13 +267,11 @@ class NodeOptions(TypedDict, total=False):
     http_behind_proxy: bool | None
     http_hosts: Sequence[str] | None
     http_drops_keep_rows: bool | None
-    engine: Path | None
     executable: Path | None
     start_timeout: float | None
     ready_grace: float | None
     stop_timeout: float | None
     restart: Literal["on-crash", "never"] | None
-    restart_limit: tuple[int, float] | None
     env: Mapping[str, str] | None
     shared: bool | None
     shared_linger: float | None

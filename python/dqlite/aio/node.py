@@ -102,7 +102,6 @@ class Node(NodeProperties):
         log_level: str | None = None,
         trace_sql: str | None = None,
         slow_statement_ms: int | None = None,
-        leader_probe_limit: int | None = None,
         timeout: float = ANSWER_TIMEOUT_S,
         **options: object,
     ) -> None:
@@ -112,7 +111,6 @@ class Node(NodeProperties):
                 log_level=log_level,
                 trace_sql=trace_sql,
                 slow_statement_ms=slow_statement_ms,
-                leader_probe_limit=leader_probe_limit,
                 timeout=timeout,
                 **options,
             )

@@ -20,7 +20,7 @@ class Fleet:
 
     def __init__(self, directory, addresses, until):
         self.addresses, self.until = addresses, until
-        options = {"cluster": addresses, "restart": "never", "copy_above_bytes": 1 << 16}
+        options = {"cluster": addresses, "restart": "never"}
         self.nodes = [
             dqlite.Node(address, directory / str(number), node_id=number, **options)
             for number, address in zip(IDS, addresses, strict=True)

@@ -217,7 +217,7 @@ def test_pages_say_that_the_token_has_changed(visit: Any, tmp_path: Path) -> Non
     address, admin = free_addresses(2)
     file = tmp_path / "token"
     file.touch(0o600)
-    options: dict[str, Any] = {"admin_token_file": file, "tls_reload_interval": 1}
+    options: dict[str, Any] = {"admin_token_file": file}
     file.write_text("the-first-token-of-this-node")
     with dqlite.Node(address, tmp_path / "node", admin_address=admin, **options):
         page = visit(f"http://ada:the-first-token-of-this-node@{admin}/")

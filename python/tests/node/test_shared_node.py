@@ -291,10 +291,10 @@ def test_kills_are_logged_and_do_not_use_up_the_default_limit(worker, caplog, un
 
 
 @pytest.mark.parametrize("shared", [False, True])
-def test_node_stays_down_at_its_own_limit_and_logs_that(worker, caplog, until, shared):
-    node = worker(shared=shared, restart_limit=(0, 60))
+def test_node_without_restarts_stays_down_and_logs_that(worker, caplog, until, shared):
+    node = worker(shared=shared, restart="never")
     os.kill(node.pid, signal.SIGKILL)
-    until(lambda: node.state == "failed" and "stays down: crash loop" in caplog.text)
+    until(lambda: node.state == "failed" and "stays down: killed by SIGKILL" in caplog.text)
 
 
 def test_worker_adds_its_revoked_names_and_takes_none_away(worker, until):

@@ -161,7 +161,7 @@ def test_all_wrong_options_are_listed(address, tmp_path):
 
 def test_options_of_wrong_type(address, tmp_path):
     with pytest.raises(dqlite.NodeConfigError):
-        dqlite.Node(address, tmp_path, engine=object())
+        dqlite.Node(address, tmp_path, executable=object())
 
 
 def test_port_in_use(address, tmp_path):
@@ -207,10 +207,9 @@ def test_data_dir_cannot_be_created(address):
     assert "/proc/nowhere" in str(caught.value)
 
 
-def test_named_engines_have_no_effect(address, tmp_path, monkeypatch):
-    monkeypatch.setenv("DQLITE_ENGINE", str(tmp_path / "nowhere"))
-    with dqlite.Node(address, tmp_path / "data", engine=tmp_path / "missing") as node:
-        assert node.engine == dqlite.engine_info()
+def test_removed_option_is_refused_with_advice(address, tmp_path):
+    with pytest.raises(dqlite.NodeConfigError, match=r"group_commit = false: .* remove it"):
+        dqlite.Node(address, tmp_path, group_commit=False)
 
 
 def test_no_executable(address, tmp_path):
@@ -525,12 +524,12 @@ def test_failed_start_ends_event_thread(address, tmp_path, until):
 
 def test_set_options_of_running_node(address, tmp_path):
     with dqlite.Node(address, tmp_path) as node:
-        node.set(trace_sql="debug", slow_statement_ms=250, leader_probe_limit=3)
-        settings = {"trace_sql": "debug", "slow_statement_ms": 250, "leader_probe_limit": 3}
+        node.set(trace_sql="debug", slow_statement_ms=250)
+        settings = {"trace_sql": "debug", "slow_statement_ms": 250}
         settings |= {"statement_timeout": 0, "idle_in_transaction_timeout": 300}
         settings |= {"tls_revoked": []}
         assert node.status()["settings"] == settings
-        for name, wrong in {"trace_sql": "on", "leader_probe_limit": 0, "voters": 5}.items():
+        for name, wrong in {"trace_sql": "on", "statement_timeout": -1, "voters": 5}.items():
             with pytest.raises(dqlite.NodeError, match=name):
                 node.set(slow_statement_ms=1, **{name: wrong})
         assert node.status()["settings"] == settings

@@ -20,7 +20,7 @@ import subprocess, sys, time
 import dqlite
 
 subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
-with dqlite.Node("127.0.0.1:9001", sys.argv[1], user_timeout_ms=500) as node:
+with dqlite.Node("127.0.0.1:9001", sys.argv[1], keepalive=(1, 1, 1)) as node:
     node.wait_ready()
     reader = dqlite.connect("127.0.0.1:9001/app", name="reader")
     cursor = reader.execute({ROWS!r}.format(int(sys.argv[2])))
@@ -29,7 +29,7 @@ with dqlite.Node("127.0.0.1:9001", sys.argv[1], user_timeout_ms=500) as node:
     def clients():
         return node.status()["connections"]["clients"]
 
-    time.sleep(1.5)  # longer than the user timeout
+    time.sleep(4)  # twice the user timeout
     assert clients() == 1
     subprocess.run(["ip", "link", "set", "lo", "down"], check=True)
     while clients():
@@ -42,7 +42,7 @@ with dqlite.Node("127.0.0.1:9001", sys.argv[1], user_timeout_ms=500) as node:
 @pytest.mark.parametrize("count", [1_500, 50_000], ids=["in the socket", "in the node"])
 def test_reader_gets_all_rows_after_a_pause(addresses, tmp_path, count, secret):
     (address,) = addresses(1)
-    options = {"progress_timeout": 0.2, "user_timeout_ms": 300, "secret": secret}
+    options = {"progress_timeout": 0.2, "keepalive": (1, 1, 1), "secret": secret}
     with (
         dqlite.Node(address, tmp_path, **options),
         dqlite.connect(f"{address}/app", secret=secret) as conn,
@@ -51,7 +51,7 @@ def test_reader_gets_all_rows_after_a_pause(addresses, tmp_path, count, secret):
         cursor = conn.execute(ROWS.format(count))
         cursor.fetchone()
 
-        time.sleep(2.5)  # several times both timeouts
+        time.sleep(5)  # more than twice the user timeout
         assert len(cursor.fetchall()) == count - 1
         conn.execute("COMMIT")
 

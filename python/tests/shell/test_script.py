@@ -128,7 +128,7 @@ def timeout_of(done):
         ("backup -o backups --every 3600", "3600s"),
         ("cluster watch --interval 2", "2s"),
         ("archive -o archive --keep 30", "30d"),
-        ("serve --idle-timeout 90", "90s"),
+        ("serve --offline-after 90", "90s"),
         ("serve --archive-keep 604800", "604800s"),
     ],
 )

@@ -276,7 +276,7 @@ def test_damaged_node_with_a_new_address_gives_the_same_advice(tmp_path, address
 
 @pytest.mark.cluster
 def test_stand_by_has_the_writes_of_a_damaged_voter(tmp_path, until):
-    cluster = Cluster(tmp_path, voters=1, standbys=1, handover_on_stop=False)
+    cluster = Cluster(tmp_path, voters=1, standbys=1, handover_timeout=0)
     with closing(cluster):
         for node in cluster.nodes:
             node.start()

@@ -107,7 +107,7 @@ def assert_keeps_lost_writes(cluster, keeper, new_rows, tmp_path, until):
     ids=["shorter log", "longer log after a kill", "snapshot"],
 )
 def test_former_leader_keeps_its_writes(tmp_path, until, options, new_rows, is_killed):
-    with Cluster(tmp_path, handover_on_stop=False, **options) as cluster:
+    with Cluster(tmp_path, handover_timeout=0, **options) as cluster:
         keeper, restored, absent = cluster.nodes
         insert(cluster, "early", 1)
         lead(cluster, keeper, until)
@@ -132,7 +132,7 @@ def test_former_leader_keeps_its_writes(tmp_path, until, options, new_rows, is_k
 
 @pytest.mark.parametrize("new_rows", [0, LOST, 3 * LOST])
 def test_member_keeps_its_writes_if_their_term_is_used_again(tmp_path, until, new_rows):
-    with Cluster(tmp_path, handover_on_stop=False) as cluster:
+    with Cluster(tmp_path, handover_timeout=0) as cluster:
         keeper, restored, absent = cluster.nodes
         insert(cluster, "early", 1)
         lead(cluster, restored, until)
@@ -156,7 +156,7 @@ def test_member_keeps_its_writes_if_their_term_is_used_again(tmp_path, until, ne
 
 @pytest.mark.parametrize("way_out", ["start", "recover"])
 def test_two_voters_that_have_diverged_have_a_way_out(tmp_path, until, way_out):
-    with Cluster(tmp_path, handover_on_stop=False) as cluster:
+    with Cluster(tmp_path, handover_timeout=0) as cluster:
         keeper, restored, absent = cluster.nodes
         insert(cluster, "early", 1)
         lead(cluster, keeper, until)

@@ -18,7 +18,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use dqlite_control::network::{TRUSTED_NETWORKS_VARIABLE, add_trusted_networks};
-use dqlite_control::options::{Complaint, NodeConfig, check_changes};
+use dqlite_control::options::{Complaint, NodeConfig, check_changes, drop_removed};
 use dqlite_control::{
     AnyToNode, FromNode, FromSupervisor, Options, Received, Refusal, TERMINATED, ToNode,
     ToNodeProcess, VERSION, exit, read as read_message, write as write_message,
@@ -96,8 +96,14 @@ fn prepare(lines: &mut impl BufRead) -> Result<Option<NodeConfig>, HostError> {
     let variable = std::env::var(TRUSTED_NETWORKS_VARIABLE).ok();
     add_trusted_networks(&mut options, variable.as_deref());
 
+    // A shared supervisor of version 0.4.0 passes on options that no program names any more.
+    let dropped = drop_removed(&mut options);
     let config = NodeConfig::from_options(&options).map_err(HostError::Config)?;
     log::to_stderr(config.log_level);
+    for name in dropped {
+        tracing::warn!("the option {name} of an earlier version is ignored");
+    }
+
     raise_descriptor_limit();
     Ok(Some(config))
 }

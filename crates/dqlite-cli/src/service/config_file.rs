@@ -125,11 +125,11 @@ mod tests {
 
     #[test]
     fn options_have_the_types_of_toml() {
-        let text = "address = 'h:1'\ncluster = [\n 'h:1',\n]\nvoters = 1_0\nidle_timeout = 1.5\n\
+        let text = "address = 'h:1'\ncluster = [\n 'h:1',\n]\nvoters = 1_0\noffline_after = 1.5\n\
                     unix_socket = false\nnode_id = 18446744073709551615\n[env]\nA = 'b'\n";
         let file = ConfigFile::parse("f".to_owned(), text).unwrap();
         let expected = json!({
-            "address": "h:1", "cluster": ["h:1"], "voters": 10, "idle_timeout": 1.5,
+            "address": "h:1", "cluster": ["h:1"], "voters": 10, "offline_after": 1.5,
             "unix_socket": false, "node_id": 18_446_744_073_709_551_615_u64, "env": { "A": "b" },
         });
         assert_eq!(Value::Object(file.options), expected);
@@ -138,9 +138,9 @@ mod tests {
 
     #[test]
     fn durations_may_have_a_unit() {
-        let text = "idle_timeout = '5m'\nstop_timeout = 'soon'\ndata_dir = '5m'\n";
+        let text = "offline_after = '5m'\nstop_timeout = 'soon'\ndata_dir = '5m'\n";
         let file = ConfigFile::parse("f".to_owned(), text).unwrap();
-        let expected = json!({ "idle_timeout": 300.0, "stop_timeout": "soon", "data_dir": "5m" });
+        let expected = json!({ "offline_after": 300.0, "stop_timeout": "soon", "data_dir": "5m" });
         assert_eq!(Value::Object(file.options), expected);
     }
 

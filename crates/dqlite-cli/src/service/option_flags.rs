@@ -3,7 +3,7 @@
 use clap::{Arg, ArgMatches, Args, Command, Error, FromArgMatches};
 use dqlite_client::internal::duration::{self, BareNumber};
 use dqlite_control::Options;
-use dqlite_control::options::{OptionSpec, ValueType, all};
+use dqlite_control::options::{OptionSpec, REMOVED, ValueType, all, removal};
 use serde_json::Value;
 
 use crate::cli::duration_flags::require_unit;
@@ -49,7 +49,14 @@ impl Args for OptionFlags {
                 move |text: &str| require_unit(text, &likely_units).map(|()| text.to_owned());
             flag.value_name("TIME").value_parser(with_unit)
         };
-        command.args(flags().map(flag))
+        let refused_flag = |(name, _): (&'static str, _)| {
+            let refuse = move |_: &str| Err::<String, _>(removal(name).unwrap_or_default());
+            let flag = Arg::new(name).long(name.replace('_', "-"));
+            flag.hide(true).value_name("VALUE").value_parser(refuse)
+        };
+        command
+            .args(flags().map(flag))
+            .args(REMOVED.map(refused_flag))
     }
 
     fn augment_args_for_update(command: Command) -> Command {
@@ -89,7 +96,7 @@ pub(crate) fn value(option: &OptionSpec, text: &str) -> Value {
     match option.value_type {
         ValueType::AddressList | ValueType::NamePatterns | ValueType::Networks => list(),
         ValueType::Path if option.is_path_list() => list(),
-        ValueType::Keepalive | ValueType::RestartLimit => parse(&format!("[{text}]")),
+        ValueType::Keepalive => parse(&format!("[{text}]")),
         ValueType::PathOrBool if !matches!(text, "true" | "false") => text.into(),
         ValueType::Address
         | ValueType::ListenAddress
@@ -123,7 +130,7 @@ mod tests {
     fn flags_are_read_by_type() {
         let command = OptionFlags::augment_args(Command::new("t"));
         let line = "t --address 127.0.0.1:1 --cluster a:1,b:1 --voters 5 --unix-socket false \
-                    --keepalive 3,4,5 --node-id 18446744073709551615 --idle-timeout 1.5s \
+                    --keepalive 3,4,5 --node-id 18446744073709551615 --offline-after 1.5s \
                     --tls-min-version 1.3 --weight x";
         let matches = command
             .try_get_matches_from(line.split_whitespace())
@@ -132,10 +139,18 @@ mod tests {
         let expected = json!({
             "address": "127.0.0.1:1", "cluster": ["a:1", "b:1"], "voters": 5,
             "unix_socket": false, "keepalive": [3, 4, 5], "node_id": "18446744073709551615",
-            "idle_timeout": 1.5, "tls_min_version": "1.3", "weight": "x",
+            "offline_after": 1.5, "tls_min_version": "1.3", "weight": "x",
         });
         assert_eq!(Value::Object(options), expected);
         assert!(flags().all(|option| option.name != "admin_token"));
+    }
+
+    #[test]
+    fn flag_of_a_removed_option_is_refused_with_advice() {
+        let command = OptionFlags::augment_args(Command::new("t"));
+        let parsed = command.try_get_matches_from(["t", "--group-commit", "false"]);
+        let error = parsed.unwrap_err().to_string();
+        assert!(error.contains("remove it"), "{error}");
     }
 
     #[test]
@@ -144,16 +159,16 @@ mod tests {
             let command = OptionFlags::augment_args(Command::new("t"));
             command.try_get_matches_from(line.split_whitespace())
         };
-        let line = "t --idle-timeout 90s --archive-keep 2h --statement-timeout 250ms \
-                    --watchdog-timeout 0 --busy-timeout-ms 100 --voters 5";
+        let line = "t --offline-after 90s --archive-keep 2h --statement-timeout 250ms \
+                    --progress-timeout 0 --busy-timeout-ms 100 --voters 5";
         let flags = OptionFlags::from_arg_matches(&parse(line).unwrap()).unwrap();
 
         let expected = json!({
-            "idle_timeout": 90.0, "archive_keep": "2h", "statement_timeout": 0.25,
-            "watchdog_timeout": 0, "busy_timeout_ms": 100, "voters": 5,
+            "offline_after": 90.0, "archive_keep": "2h", "statement_timeout": 0.25,
+            "progress_timeout": 0, "busy_timeout_ms": 100, "voters": 5,
         });
         assert_eq!(Value::Object(flags.options), expected);
-        let error = parse("t --idle-timeout 90").unwrap_err().to_string();
+        let error = parse("t --offline-after 90").unwrap_err().to_string();
         assert!(error.contains("such as 90s"), "{error}");
     }
 }

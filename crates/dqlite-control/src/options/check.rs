@@ -5,7 +5,7 @@ use std::fmt;
 use serde_json::Value;
 
 use super::value_type::without_secrets;
-use super::{InitialState, NodeConfig, OptionSpec, ValueType, find, is_given};
+use super::{InitialState, NodeConfig, OptionSpec, ValueType, find, is_given, removal};
 use crate::{Options, address};
 
 /// The shortest valid `admin_token`.
@@ -76,7 +76,9 @@ pub fn check(options: &Options, tables: &[&'static [OptionSpec]]) -> Vec<Complai
         }
     }
     for (name, value) in options {
-        if known().all(|spec| spec.name != name) {
+        if let Some(reason) = removal(name) {
+            found.push(Complaint::new(name, value, reason));
+        } else if known().all(|spec| spec.name != name) {
             let distance = |spec: &&OptionSpec| edit_distance(name, spec.name);
             let nearest = known().min_by_key(distance).map_or("", |spec| spec.name);
             let reason = format!("unknown option; the nearest known name is {nearest}");
@@ -95,7 +97,9 @@ pub fn check(options: &Options, tables: &[&'static [OptionSpec]]) -> Vec<Complai
 pub fn check_changes(options: &Options) -> Result<(), String> {
     let complaint = |(name, value): (&String, &Value)| {
         let reason = match find(name) {
-            None => "is not an option".to_owned(),
+            // `Node::set` of version 0.4.0 sends `leader_probe_limit` as `null`, unasked.
+            None if value.is_null() && removal(name).is_some() => return None,
+            None => removal(name).unwrap_or_else(|| "is not an option".to_owned()),
             Some(_) if value.is_null() => return None,
             Some(option) if option.changes_at_runtime => option.check(value).err()?,
             Some(_) => "cannot be changed while the node runs".to_owned(),
@@ -134,11 +138,6 @@ fn contradictions(options: &Options) -> Vec<Complaint> {
     if config.offline_after < min {
         let reason = format!("must be at least 2 election timeouts, which are {min} s");
         complain("offline_after", reason);
-    }
-    let min = min.max(1.0);
-    if config.watchdog_timeout != 0.0 && config.watchdog_timeout < min {
-        let reason = format!("must be 0, or at least {min} s: 1 s, and 2 election timeouts");
-        complain("watchdog_timeout", reason);
     }
     let own = address::canonical(&config.address);
     let cluster = config.canonical_cluster();

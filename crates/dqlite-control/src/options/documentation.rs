@@ -124,15 +124,11 @@ fn python_type(option: &OptionSpec) -> String {
         ValueType::Path if option.is_path_list() => "Sequence[Path]",
         ValueType::Path => "Path",
         ValueType::PathOrBool => "Path | bool",
-        ValueType::UnsignedId { .. }
-        | ValueType::Integer(..)
-        | ValueType::OddInteger(..)
-        | ValueType::PowerOfTwo(..) => "int",
+        ValueType::UnsignedId { .. } | ValueType::Integer(..) | ValueType::OddInteger(..) => "int",
         ValueType::Seconds(..) => "float",
         ValueType::Retention(..) => "float | str",
         ValueType::Bool => "bool",
         ValueType::Keepalive => "tuple[int, int, int]",
-        ValueType::RestartLimit => "tuple[int, float]",
         ValueType::Environment => "Mapping[str, str]",
         ValueType::Keyword(keywords) => {
             return format!("Literal[\"{}\"]", keywords.join("\", \""));

@@ -71,14 +71,6 @@ keywords! {
         Fail = "fail",
     }
 
-    /// How many log entries remain after a snapshot.
-    TrailingStrategy {
-        /// As many as `snapshot_trailing` says.
-        Static = "static",
-        /// At most as many bytes as the snapshot has.
-        Dynamic = "dynamic",
-    }
-
     /// The oldest TLS version that a node accepts.
     TlsVersion {
         /// TLS 1.3.

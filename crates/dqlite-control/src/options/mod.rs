@@ -8,6 +8,7 @@
 mod check;
 mod documentation;
 mod enums;
+mod removed;
 mod retention;
 mod table;
 mod value_type;
@@ -20,10 +21,8 @@ use crate::Options;
 
 pub use check::{Complaint, MIN_TOKEN_BYTES, check, check_changes};
 pub use documentation::{help_text, markdown_row, markdown_table, python_class};
-pub use enums::{
-    InitialState, LogLevel, OnDamage, RestartPolicy, TlsVersion, TraceSql, TrailingStrategy,
-    TwoNode,
-};
+pub use enums::{InitialState, LogLevel, OnDamage, RestartPolicy, TlsVersion, TraceSql, TwoNode};
+pub use removed::{REMOVED, drop_removed, removal};
 pub use retention::apply_units;
 pub use table::{Id, NodeConfig, SharingOptions, SupervisorOptions, UnixSocket};
 pub use value_type::ValueType;

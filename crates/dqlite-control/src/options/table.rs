@@ -8,12 +8,11 @@ use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
 
 use super::value_type::ValueType::{
     Address, AddressList, Bool, DnsName, Environment, Integer, Keepalive, Keyword, ListenAddress,
-    NamePatterns, Networks, OddInteger, Path, PathOrBool, PowerOfTwo, RestartLimit, Retention,
-    Seconds, Secret, UnsignedId,
+    NamePatterns, Networks, OddInteger, Path, PathOrBool, Retention, Seconds, Secret, UnsignedId,
 };
 use super::{
     Complaint, InitialState, LogLevel, OnDamage, OptionSpec, RestartPolicy, TlsVersion, TraceSql,
-    TrailingStrategy, TwoNode, check, is_given, parse, read, to_json,
+    TwoNode, check, is_given, parse, read, to_json,
 };
 use crate::{Options, address};
 
@@ -22,7 +21,6 @@ const MIB: u64 = 1 << 20;
 const HOUR_MS: u64 = 3_600_000;
 const HOUR: f64 = 3600.0;
 const WEEK: f64 = 604_800.0;
-const YEAR: f64 = 31_536_000.0;
 
 /// One raft message has room for the headers of 262,000 entries, and a member that was away
 /// may need all missing entries in one message: those kept from before the last snapshot, and those
@@ -123,9 +121,6 @@ options! {
         network_latency_ms: u32 = 20, Integer(1, HOUR_MS);
         /// How long a write waits while another transaction holds the write lock.
         busy_timeout_ms: u32 = 5000, Integer(0, HOUR_MS);
-        /// Transactions that end while a log entry is replicated share the next entry. With
-        /// `false`, each transaction has its own.
-        group_commit: bool = true, Bool;
         /// The maximum number of log entries between two snapshots. The cost of the log usually
         /// triggers a snapshot earlier. If only `snapshot_trailing` is set, the default is 1024.
         snapshot_threshold: u32 = 65_000, Integer(1, MAX_LOG_ENTRIES);
@@ -133,11 +128,6 @@ options! {
         /// least `snapshot_threshold`. The size of the log can leave fewer. If only
         /// `snapshot_threshold` is set, the default is 8192.
         snapshot_trailing: u32 = 130_000, Integer(4, MAX_LOG_ENTRIES);
-        /// With `dynamic`, fewer log entries remain if they are larger than the snapshot.
-        snapshot_trailing_strategy: TrailingStrategy = TrailingStrategy::Static,
-            Keyword(TrailingStrategy::KEYWORDS);
-        /// Has no effect: a member fetches every snapshot in chunks.
-        copy_above_bytes: u32 = 256 << 20, Integer(64 * KIB, 500 * MIB);
         /// The maximum rate at which this node fetches a snapshot from the leader; 0 means no
         /// limit.
         copy_bytes_per_second: u64 = 0, Integer(0, 1 << 40);
@@ -146,12 +136,8 @@ options! {
         memory_limit_bytes: Option<u64> = None, Integer(0, 1 << 50);
         /// Compresses new snapshots, which is the default. Both formats are read.
         snapshot_compression: Option<bool> = None, Bool;
-        /// Writes to the log are multiples of this size; by default 4 KiB.
-        block_size_bytes: Option<u32> = None, PowerOfTwo(512, 256 * KIB);
         /// Has no effect: a node always drops a torn last write, and never a corrupt one.
         auto_recovery: Option<bool> = None, Bool;
-        /// Has no effect: each client has its own thread.
-        worker_threads: u32 = 16, Integer(4, 128);
         /// What to do with corrupt data while the other voters have a leader: `rejoin` moves the
         /// data aside and rejoins, `fail` does not start.
         on_damage: OnDamage = OnDamage::Rejoin, Keyword(OnDamage::KEYWORDS);
@@ -168,9 +154,8 @@ options! {
         /// A member that does not respond for this long loses its role to another one. At least two
         /// election timeouts.
         offline_after: f64 = 10.0, Seconds(0.5, HOUR);
-        /// Transfers leadership and the role of voter before the node stops.
-        handover_on_stop: bool = true, Bool;
-        /// The timeout of that transfer. It includes up to 5 s for open writing transactions.
+        /// Before a stop, the node has this long to transfer leadership and the role of voter; 0
+        /// disables the transfer. It includes up to 5 s for open writing transactions.
         handover_timeout: f64 = 8.0, Seconds(0.0, 60.0);
         /// A secret that all nodes and clients of the cluster share. It enables TLS without
         /// certificate files. `dqlite secret new` creates one. The default is `DQLITE_SECRET`.
@@ -192,14 +177,6 @@ options! {
         /// databases. `*.` at the start of a name stands for one label. If empty, all valid
         /// certificates may.
         tls_admin: Vec<String> = Vec::new(), NamePatterns;
-        /// The interval between checks for changed certificate files.
-        tls_reload_interval: f64 = 10.0, Seconds(1.0, HOUR);
-        /// Connections between nodes are reopened after this time, so that certificates are checked
-        /// again; 0 disables it.
-        tls_max_stream_age: f64 = 86_400.0, Seconds(0.0, YEAR);
-        /// The process is restarted if raft's thread is stuck for this long; 0 disables it. At
-        /// least two election timeouts.
-        watchdog_timeout: f64 = 5.0, Seconds(0.0, HOUR);
         /// The maximum number of connections that use a database. Operators and other nodes connect
         /// beyond it.
         max_connections: u32 = 1024, Integer(1, 100_000);
@@ -208,10 +185,6 @@ options! {
         /// The maximum size of a row, of a dump, and of all rows that a write returns outside a
         /// transaction. Rounded up to a power of two, and at least `max_frame_bytes`.
         max_reply_bytes: u32 = 1 << 30, Integer(64 * MIB, 1024 * MIB);
-        /// A new connection is closed if it does not send a valid handshake within this time.
-        handshake_timeout: f64 = 5.0, Seconds(0.1, HOUR);
-        /// A connection without a request for this long is closed; 0 disables it.
-        idle_timeout: f64 = 0.0, Seconds(0.0, WEEK);
         /// A connection without a request for this long is closed if a transaction is open; 0
         /// disables it.
         idle_in_transaction_timeout: f64 = 300.0, Seconds(0.0, WEEK), at_runtime;
@@ -221,15 +194,10 @@ options! {
         progress_timeout: f64 = 30.0, Seconds(0.0, HOUR);
         /// A statement that runs longer is interrupted; 0 disables it.
         statement_timeout: f64 = 0.0, Seconds(0.0, WEEK), at_runtime;
-        /// Has no effect: every query reads the node's own memory.
-        local_reads: bool = true, Bool;
         /// TCP keep-alive of client connections: idle seconds, seconds between probes, and the
         /// number of probes. A client that keeps writers waiting is probed each second, and gets a
         /// quarter of that time since its last answer, but at least 3 s.
         keepalive: (u32, u32, u32) = (3, 3, 3), Keepalive;
-        /// A connection is closed if the client does not acknowledge sent data for this long; 0
-        /// uses the default of the system.
-        user_timeout_ms: u32 = 30_000, Integer(0, u32::MAX as u64);
         /// The address at which the node serves health checks, metrics and the web console over
         /// HTTP. By default there is none. Beyond loopback it needs TLS or `admin_token`.
         admin_address: Option<String> = None, ListenAddress;
@@ -243,8 +211,6 @@ options! {
         trace_sql: TraceSql = TraceSql::Off, Keyword(TraceSql::KEYWORDS), at_runtime;
         /// Logs statements that take longer than this; 0 logs none.
         slow_statement_ms: u32 = 0, Integer(0, u32::MAX as u64), at_runtime;
-        /// The maximum number of nodes that are asked for the leader at the same time.
-        leader_probe_limit: u32 = 10, Integer(1, 256), at_runtime;
         /// With more data, the node moves it from memory to the page file, once. By default
         /// 128 MiB, or a quarter of `memory_limit_bytes` if that is less.
         page_file_threshold_bytes: Option<u64> = None, Integer(0, 500 * MIB);
@@ -254,7 +220,7 @@ options! {
         /// Keeps whole pages in the log instead of their differences, as upstream does. While one
         /// voter or stand-by has this option, it holds for the whole cluster.
         whole_pages: bool = false, Bool;
-        /// A file that contains the admin token. It is reloaded every `tls_reload_interval`.
+        /// A file that contains the admin token. It is reloaded when it has changed.
         admin_token_file: Option<PathBuf> = None, Path;
         /// Limited credentials and certificates with one of these names are refused, and their
         /// connections are closed. Give all nodes the same list.
@@ -306,8 +272,6 @@ options! {
     SupervisorOptions, describe_supervisor_option;
     /// Options of the supervisor, which starts and monitors the node process.
     SupervisorOptions {
-        /// Has no effect, like `DQLITE_ENGINE`: raft and SQLite are part of the executable.
-        engine: Option<PathBuf> = None, Path;
         /// The executable `dqlite`. By default the supervisor searches `DQLITE_EXECUTABLE`, the
         /// directory of the running executable and `PATH`; Python uses that of its package.
         executable: Option<PathBuf> = None, Path;
@@ -318,12 +282,9 @@ options! {
         ready_grace: f64 = 1.0, Seconds(0.0, HOUR);
         /// The timeout for a node to stop. After that its process is killed.
         stop_timeout: f64 = 15.0, Seconds(1.0, HOUR);
-        /// Restarts the process after a crash.
+        /// Restarts the process after a crash. A node that is not embedded stays down after more
+        /// than five crashes in a minute. Kills from outside do not count.
         restart: RestartPolicy = RestartPolicy::OnCrash, Keyword(RestartPolicy::KEYWORDS);
-        /// The node stays down after more than this number of crashes within this number of
-        /// seconds. The default does not count kills from outside, and never keeps an embedded
-        /// node down.
-        restart_limit: (u32, f64) = (5, 60.0), RestartLimit;
         /// Additional environment variables of the process.
         env: BTreeMap<String, String> = BTreeMap::new(), Environment;
     }
@@ -387,9 +348,6 @@ impl NodeConfig {
         if !is_given(options, "offline_after") {
             config.offline_after = config.offline_after.max(min_timeout);
         }
-        if !is_given(options, "watchdog_timeout") {
-            config.watchdog_timeout = config.watchdog_timeout.max(min_timeout);
-        }
 
         // A program that sets one count was written for upstream's default of the other.
         match ["snapshot_threshold", "snapshot_trailing"].map(|name| is_given(options, name)) {
@@ -403,6 +361,11 @@ impl NodeConfig {
     /// Returns the shortest time after which a follower starts an election.
     pub fn election_timeout(&self) -> Duration {
         Duration::from_millis(u64::from(self.network_latency_ms) * 15)
+    }
+
+    /// Returns true if the node transfers its leadership and its role before it stops.
+    pub fn hands_over(&self) -> bool {
+        self.handover_timeout > 0.0
     }
 
     /// Returns `cluster` in the form in which addresses are compared.

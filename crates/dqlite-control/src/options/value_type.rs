@@ -11,8 +11,6 @@ use crate::network::Network;
 
 /// The largest number of entries in a list of addresses.
 const MAX_ADDRESSES: usize = 256;
-/// The largest number of seconds in which crashes are counted.
-const MAX_RESTART_WINDOW: f64 = 86_400.0;
 /// The largest value that the kernel accepts for a part of `keepalive`.
 const MAX_KEEPALIVE: u64 = 32_767;
 
@@ -38,8 +36,6 @@ pub enum ValueType {
     Integer(u64, u64),
     /// An odd integer in this range.
     OddInteger(u64, u64),
-    /// A power of two in this range.
-    PowerOfTwo(u64, u64),
     /// A number of seconds in this range.
     Seconds(f64, f64),
     /// The same for a time after which data is deleted. A program may give it a unit, and must do
@@ -59,8 +55,6 @@ pub enum ValueType {
     Networks,
     /// Idle seconds, seconds between probes, number of probes.
     Keepalive,
-    /// A number of crashes and a number of seconds.
-    RestartLimit,
     /// Names and values of environment variables.
     Environment,
 }
@@ -87,10 +81,6 @@ impl ValueType {
             Self::OddInteger(min, max) => match integer(value, min, max)? % 2 {
                 0 => Err("must be odd".into()),
                 _ => Ok(()),
-            },
-            Self::PowerOfTwo(min, max) => match value.as_u64() {
-                Some(size) if size.is_power_of_two() && (min..=max).contains(&size) => Ok(()),
-                _ => Err(format!("must be a power of two from {min} to {max}")),
             },
             Self::Seconds(min, max) | Self::Retention(min, max) => match value.as_f64() {
                 Some(seconds) if (min..=max).contains(&seconds) => Ok(()),
@@ -125,17 +115,6 @@ impl ValueType {
                     "must be three whole numbers from 1 to {MAX_KEEPALIVE}"
                 )),
             },
-            Self::RestartLimit => match value.as_array().map(Vec::as_slice) {
-                Some([crashes, window])
-                    if integer(crashes, 0, u32::MAX.into()).is_ok()
-                        && window.as_f64().is_some_and(|seconds| {
-                            seconds > 0.0 && seconds <= MAX_RESTART_WINDOW
-                        }) =>
-                {
-                    Ok(())
-                }
-                _ => Err("must be a pair: crashes, seconds above 0".into()),
-            },
             Self::Environment => check_environment(value),
         }
     }
@@ -152,7 +131,6 @@ impl fmt::Display for ValueType {
             Self::UnsignedId { min } => write!(f, "64-bit integer from {min}"),
             Self::Integer(min, max) => write!(f, "integer, {min} to {max}"),
             Self::OddInteger(min, max) => write!(f, "odd integer, {min} to {max}"),
-            Self::PowerOfTwo(min, max) => write!(f, "power of two, {min} to {max}"),
             Self::Seconds(min, max) => write!(f, "seconds, {min} to {max}"),
             Self::Retention(min, _) => {
                 write!(f, "text with a unit, from {min}s; or seconds, from a day")
@@ -164,7 +142,6 @@ impl fmt::Display for ValueType {
             Self::NamePatterns => f.write_str("list of names, IP addresses or *.DOMAIN"),
             Self::Networks => f.write_str("list of IP addresses or networks"),
             Self::Keepalive => write!(f, "three integers, 1 to {MAX_KEEPALIVE}"),
-            Self::RestartLimit => f.write_str("crashes, seconds"),
             Self::Environment => f.write_str("names and values"),
         }
     }

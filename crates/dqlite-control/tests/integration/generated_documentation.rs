@@ -60,7 +60,7 @@ fn manual_matches_table() {
     let section = lines.iter().position(|line| line == "## Node options");
     let section = section.expect("a section `Node options`");
     let mut previous = section;
-    // docs/upgrades.md lists the options without effect.
+    // Only dqlitepy needs an option without effect.
     for option in all().filter(|option| !option.description.starts_with("Has no effect")) {
         let start = format!("| `{}` |", option.name);
         let row = markdown_row(option);

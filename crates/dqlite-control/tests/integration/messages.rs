@@ -80,7 +80,6 @@ fn requests_have_the_published_shape() {
             log_level: Some("debug".into()),
             trace_sql: None,
             slow_statement_ms: None,
-            leader_probe_limit: None,
         },
         &json!({"type": "set", "n": 5, "log_level": "debug"}),
     );

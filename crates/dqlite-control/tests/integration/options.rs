@@ -7,8 +7,8 @@
 
 use dqlite_control::Options;
 use dqlite_control::options::{
-    Complaint, Id, InitialState, NodeConfig, SupervisorOptions, UnixSocket, ValueType, all, check,
-    check_changes, find,
+    Complaint, Id, InitialState, NodeConfig, REMOVED, SupervisorOptions, UnixSocket, ValueType,
+    all, check, check_changes, find,
 };
 use serde_json::{Value, json};
 
@@ -109,12 +109,6 @@ const INVALID: &[(&str, &str, &str)] = &[
     ),
     (r#"{"snapshot_threshold": 0}"#, "snapshot_threshold", "1 to"),
     (r#"{"snapshot_trailing": 100}"#, "snapshot_trailing", "1024"),
-    (
-        r#"{"block_size_bytes": 1000}"#,
-        "block_size_bytes",
-        "power of two",
-    ),
-    (r#"{"worker_threads": 3}"#, "worker_threads", "4 to 128"),
     (r#"{"voters": 2}"#, "voters", "odd"),
     (r#"{"standbys": 100}"#, "standbys", "0 to 99"),
     (r#"{"two_node": "both"}"#, "two_node", "standby"),
@@ -260,22 +254,12 @@ fn related_options_are_checked_with_defaults() {
         (true, json!({"network_latency_ms": 1000})),
         (
             true,
-            json!({"network_latency_ms": 166, "watchdog_timeout": 5}),
-        ),
-        (
-            false,
-            json!({"network_latency_ms": 167, "watchdog_timeout": 5}),
-        ),
-        (
-            true,
             json!({"network_latency_ms": 333, "offline_after": 10}),
         ),
         (
             false,
             json!({"network_latency_ms": 334, "offline_after": 10}),
         ),
-        (true, json!({"watchdog_timeout": 1})),
-        (false, json!({"watchdog_timeout": 0.9})),
     ] {
         let found = complaints(&given);
         assert_eq!(found.is_empty(), is_valid, "{given}: {found:?}");
@@ -283,12 +267,9 @@ fn related_options_are_checked_with_defaults() {
 }
 
 #[test]
-fn default_timeouts_follow_latency() {
+fn default_of_offline_after_follows_latency() {
     let config = config(&json!({"network_latency_ms": 1000}));
-    assert_eq!(
-        (config.offline_after, config.watchdog_timeout),
-        (30.0, 30.0)
-    );
+    assert_eq!(config.value("offline_after"), Some(json!(30.0)));
 }
 
 #[test]
@@ -317,9 +298,7 @@ fn invalid_changes_are_rejected() {
         ("trace_sql", json!(1)),
         ("slow_statement_ms", json!(-1)),
         ("slow_statement_ms", json!(4_294_967_296_u64)),
-        ("leader_probe_limit", json!(0)),
-        ("leader_probe_limit", json!(257)),
-        ("leader_probe_limit", json!("10")),
+        ("slow_statement_ms", json!("10")),
         ("voters", json!(3)),
         ("no_option", json!(3)),
     ] {
@@ -334,6 +313,25 @@ fn invalid_changes_are_rejected() {
     for option in options.filter(|option| option.changes_at_runtime) {
         check(json!({ option.name: option.default() })).unwrap();
     }
+}
+
+#[test]
+fn removed_option_is_refused_with_advice() {
+    for (name, _) in REMOVED {
+        assert!(find(name).is_none(), "{name}");
+
+        let given = json!({ name: 1 });
+        let [complaint] = complaints(&given).try_into().unwrap();
+        assert!(complaint.to_string().contains("remove it"), "{complaint}");
+        let refusal = check_changes(given.as_object().unwrap()).unwrap_err();
+        assert!(refusal.contains("remove it"), "{refusal}");
+    }
+}
+
+#[test]
+fn change_of_the_released_version_names_no_removed_option() {
+    let sent = json!({"log_level": "debug", "trace_sql": null, "leader_probe_limit": null});
+    check_changes(sent.as_object().unwrap()).unwrap();
 }
 
 /// The counterpart of an option of go-dqlite.
@@ -375,7 +373,7 @@ fn go_dqlite_options() -> Vec<(&'static str, Counterpart)> {
         ),
         (
             "WithConcurrentLeaderConns",
-            Option("leader_probe_limit", json!(10)),
+            None("a node asks 10 others at a time, as by its default"),
         ),
         // 1024 and 8192 in go-dqlite, whose entries have whole pages.
         (

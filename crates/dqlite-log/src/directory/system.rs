@@ -25,7 +25,6 @@ pub struct SystemDirectory {
     path: PathBuf,
     /// The directory stays open, so a process without a free descriptor can still sync it.
     handle: fs::File,
-    block_bytes: usize,
 }
 
 #[derive(Debug)]
@@ -47,20 +46,7 @@ impl SystemDirectory {
         Ok(Self {
             handle,
             path: path.to_owned(),
-            block_bytes: BLOCK_BYTES,
         })
-    }
-
-    /// Sets the size of a block; `None` is 4 KiB.
-    #[must_use]
-    pub fn with_block_bytes(mut self, bytes: Option<usize>) -> Self {
-        self.block_bytes = bytes.unwrap_or(BLOCK_BYTES);
-        assert!(
-            self.block_bytes.is_power_of_two() && self.block_bytes >= SECTOR_BYTES,
-            "a block of {} bytes is not a power of two, or is smaller than a sector",
-            self.block_bytes
-        );
-        self
     }
 
     /// The names of the files in the directory at `path`.
@@ -191,7 +177,7 @@ impl Directory for SystemDirectory {
     }
 
     fn block_bytes(&self) -> usize {
-        self.block_bytes
+        BLOCK_BYTES
     }
 
     fn free_bytes(&self) -> Option<u64> {

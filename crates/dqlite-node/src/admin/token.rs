@@ -12,11 +12,12 @@ use parking_lot::Mutex;
 use crate::config::{Complaint, NodeConfig};
 use crate::error::HostError;
 
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+
 #[derive(Debug)]
 pub(super) struct Token {
     text: Mutex<String>,
     file: Option<PathBuf>,
-    reload_interval: Duration,
 }
 
 impl Token {
@@ -33,7 +34,6 @@ impl Token {
         Ok(text.map(|text| Self {
             text: Mutex::new(text),
             file: file.map(Path::to_owned),
-            reload_interval: Duration::from_secs_f64(config.tls_reload_interval),
         }))
     }
 
@@ -42,7 +42,6 @@ impl Token {
         Self {
             text: Mutex::new(text),
             file: None,
-            reload_interval: Duration::MAX,
         }
     }
 
@@ -60,7 +59,7 @@ impl Token {
     pub(super) async fn follow_file(&self) {
         let mut last_failure = None;
         while let Some(path) = self.file.clone() {
-            tokio::time::sleep(self.reload_interval).await;
+            tokio::time::sleep(RELOAD_INTERVAL).await;
             let Ok(text) = tokio::task::spawn_blocking(move || read(&path)).await else {
                 return;
             };

@@ -158,7 +158,7 @@ impl State {
     }
 
     fn limit(&self, client: ClientState, is_between: bool, since: Instant) -> Option<Limit> {
-        use RefusalReason::{Idle, IdleInTransaction, Stalled};
+        use RefusalReason::{IdleInTransaction, Stalled};
         let settings = &self.settings;
         let in_transaction = (is_between && client.has_transaction()).then(|| {
             timeout(
@@ -190,11 +190,6 @@ impl State {
                 progress,
                 Stalled,
                 ["incomplete request", "progress_timeout"],
-            ),
-            limit(
-                settings.idle.filter(|_| is_between),
-                Idle,
-                ["no request", "idle_timeout"],
             ),
             limit(
                 in_transaction.flatten(),

@@ -59,7 +59,7 @@ impl State {
         if self.reader.is_some() {
             return None;
         }
-        let limit = self.settings.tcp.user_timeout(self.probing)?;
+        let limit = self.settings.tcp.user_timeout(self.probing);
         Some((self.line.socket().ok()?.handle(), limit))
     }
 }

@@ -68,7 +68,6 @@ const KILLED_READER_TIMEOUT: Duration = Duration::from_mins(5);
 pub(crate) struct ChannelSettings {
     pub(crate) counters: Counters,
     pub(crate) max_request_bytes: u64,
-    idle: Option<Duration>,
     live: Arc<RuntimeOptions>,
     progress: Option<Duration>,
     /// The node stops, and has ended the input of all sockets.
@@ -84,7 +83,6 @@ impl ChannelSettings {
         Self {
             counters: Counters::default(),
             max_request_bytes: config.max_frame_bytes.into(),
-            idle: timeout(config.idle_timeout),
             live,
             progress: timeout(config.progress_timeout),
             is_draining: AtomicBool::new(false),
@@ -102,10 +100,6 @@ impl ChannelSettings {
         } else {
             self.max_request_bytes
         }
-    }
-
-    pub(crate) fn without_idle_timeout(self) -> Self {
-        Self { idle: None, ..self }
     }
 
     pub(crate) fn drain(&self) {

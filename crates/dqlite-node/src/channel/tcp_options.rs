@@ -26,13 +26,14 @@ const TIME_FOR_WAITERS: Duration = Duration::from_millis(500);
 const MIN_URGENT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Linux takes no higher number.
 const MAX_PROBES: u32 = 127;
+/// Linux takes at most 24 days, and `keepalive` can add up to more.
+const MAX_USUAL_TIMEOUT: Duration = Duration::from_hours(24);
 
 /// The socket options of accepted TCP connections.
 #[derive(Clone, Debug)]
 pub(crate) struct TcpOptions {
     keepalive: TcpKeepalive,
-    user_timeout: Option<Duration>,
-    /// The time after which an idle connection ends if no probe is answered.
+    /// The time after which a connection ends if no probe and no data is acknowledged.
     usual_timeout: Duration,
 }
 
@@ -54,17 +55,10 @@ impl TcpOptions {
             .with_time(Duration::from_secs(idle.into()))
             .with_interval(Duration::from_secs(interval.into()))
             .with_retries(probes);
-        let timeout = Duration::from_millis(config.user_timeout_ms.into());
-        // The kernel ignores the number of probes while a user timeout is set. Without this limit a
-        // dead client would hold its locks for the longer of both times.
         let probed = Duration::from_secs((idle + interval * probes).into());
-        let user_timeout = (!timeout.is_zero()).then_some(timeout.min(probed));
-
-        let usual_timeout = user_timeout.unwrap_or(probed);
         Self {
             keepalive,
-            user_timeout,
-            usual_timeout,
+            usual_timeout: probed.min(MAX_USUAL_TIMEOUT),
         }
     }
 
@@ -74,22 +68,22 @@ impl TcpOptions {
         self.set_probing(&SockRef::from(stream), Probing::Usual)
     }
 
-    pub(super) fn user_timeout(&self, probing: Probing) -> Option<Duration> {
+    pub(super) fn user_timeout(&self, probing: Probing) -> Duration {
         let usual = self.usual_timeout;
         match probing {
-            Probing::Usual | Probing::Frequent => self.user_timeout,
-            Probing::Urgent => Some((usual / 4).max(MIN_URGENT_TIMEOUT).min(usual)),
+            Probing::Usual | Probing::Frequent => usual,
+            Probing::Urgent => (usual / 4).max(MIN_URGENT_TIMEOUT).min(usual),
         }
     }
 
     fn set_probing(&self, socket: &Socket, probing: Probing) -> io::Result<()> {
-        let user_timeout = self.user_timeout(probing);
-        socket.set_tcp_user_timeout(user_timeout)?;
+        // Linux sends no probes while data is unacknowledged. The user timeout covers that case.
+        let timeout = self.user_timeout(probing);
+        socket.set_tcp_user_timeout(Some(timeout))?;
         if probing == Probing::Usual {
             return socket.set_tcp_keepalive(&self.keepalive);
         }
 
-        let timeout = user_timeout.unwrap_or(self.usual_timeout);
         let probes = timeout.as_secs().clamp(1, MAX_PROBES.into());
         let each_second = TcpKeepalive::new()
             .with_time(Duration::from_secs(1))

@@ -5,6 +5,6 @@ pub mod runtime;
 
 pub(crate) use dqlite_control::address;
 pub use dqlite_control::options::{
-    Complaint, Id, InitialState, LogLevel, NodeConfig, OnDamage, TlsVersion, TraceSql,
-    TrailingStrategy, TwoNode, UnixSocket,
+    Complaint, Id, InitialState, LogLevel, NodeConfig, OnDamage, TlsVersion, TraceSql, TwoNode,
+    UnixSocket,
 };

@@ -27,7 +27,7 @@ mod watchdog;
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use dqlite_control::options::Complaint;
 use dqlite_control::{FromNode, State};
@@ -87,8 +87,7 @@ pub async fn run(
     if let Err(reason) = dqlite_store::report_crashes() {
         tracing::warn!("start the thread that reports crashes to clients: {reason}");
     }
-    let every = Duration::from_secs_f64(config.tls_reload_interval);
-    let _renewal = CertificateReloader::begin(every, &security, &state);
+    let _renewal = CertificateReloader::begin(&security, &state);
     let sessions = SessionSettings::new(&config, Arc::clone(&handler.live), process.in_flight);
     let mut server = Server::bind(
         &config,

@@ -315,7 +315,7 @@ impl<'a> RunningNode<'a> {
             let text = format!("this node may still be a member: {reason}");
             node.state.warn("not_left", text);
         }
-        if !node.config.handover_on_stop {
+        if !node.config.hands_over() {
             return HandoverResult::default();
         }
         let limit = Duration::from_secs_f64(node.config.handover_timeout);

@@ -29,8 +29,7 @@ pub(super) async fn answer(node: Arc<NodeContext>, n: u32, limit: Duration) {
     }
 
     let members = node.state.members();
-    if node.replica.raft.status().is_elected() && members.len() > 1 && node.config.handover_on_stop
-    {
+    if node.replica.raft.status().is_elected() && members.len() > 1 && node.config.hands_over() {
         // A voter that gave its role away at each reload would have to fetch all data again. But
         // the only voter has no other way to hand over.
         let with_role = members.iter().filter(|it| it.role == Role::Voter).count() == 1;

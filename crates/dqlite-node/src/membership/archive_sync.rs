@@ -25,7 +25,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs for as long as the node. `leaders` changes with the leader.
 pub(crate) async fn run<T>(node: Arc<NodeContext>, mut leaders: watch::Receiver<T>) {
-    let archive = node.live.get(|config| archive::open(config)).ok().flatten();
+    let archive = archive::open(&node.config).ok().flatten();
     node.replica.archive_places.lock().own = archive.map(|it| it.to_string());
 
     let mut read_in = None;

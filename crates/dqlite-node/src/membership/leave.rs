@@ -119,7 +119,7 @@ pub(crate) async fn answer(
 /// final, and after a final one nobody else could tell.
 pub(crate) fn is_due_at_stop(node: &NodeContext) -> bool {
     let is_listed = node.config.cluster.iter().any(|entry| node.is_own(entry));
-    !is_listed && node.live.get(|config| config.elastic)
+    !is_listed && node.config.elastic
 }
 
 /// Leaves within `limit`, and marks the directory. The error is the reason why this node is still a

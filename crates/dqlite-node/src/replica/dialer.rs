@@ -15,9 +15,9 @@ use dqlite_client::internal::connect_from;
 use dqlite_proto::RequestKind;
 use dqlite_proto::framing::HANDSHAKE;
 use dqlite_raft::{Done, Peer, Raft};
-use dqlite_tls::stream::{self, Stream};
+use dqlite_tls::stream;
 use socket2::{SockRef, TcpKeepalive};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
@@ -40,6 +40,8 @@ const NAME_RETRY_DELAY: Duration = Duration::from_millis(200);
 const KEEPALIVE: Duration = Duration::from_secs(3);
 const KEEPALIVE_PROBES: u32 = 3;
 const BUFFER_BYTES: usize = 64 << 10;
+/// Older streams are closed, so that their certificates are checked again.
+const MAX_TLS_AGE: Duration = Duration::from_hours(24);
 /// An old stream is closed in a pause of this length, because raft is then between two messages.
 const BETWEEN_MESSAGES: Duration = Duration::from_millis(5);
 
@@ -69,8 +71,6 @@ pub(super) struct Dialer {
     /// The limit for fetching a snapshot; 0 is none.
     pub(super) bytes_per_second: u64,
     election_timeout: Duration,
-    /// Older streams are closed, so that their certificates are checked again.
-    max_tls_age: Option<Duration>,
     logged: LogLimiter,
     /// `None` without TLS.
     stream_thread: Option<StreamThread>,
@@ -124,7 +124,6 @@ impl Dialer {
             affiliation,
             bytes_per_second: config.copy_bytes_per_second,
             election_timeout: RaftTimes::new(config.network_latency_ms).election,
-            max_tls_age: crate::channel::timeout(config.tls_max_stream_age),
             logged: LogLimiter::default(),
         })
     }
@@ -217,9 +216,7 @@ impl Dialer {
         stream.write_all(&hello).await?;
         let (ours, rafts) = UnixStream::pair()?;
         // With 10 % jitter, streams that were opened together are not closed together.
-        let age = self
-            .max_tls_age
-            .map(|age| age.mul_f64(0.9 + 0.2 * fastrand::f64()));
+        let age = MAX_TLS_AGE.mul_f64(0.9 + 0.2 * fastrand::f64());
         tokio::spawn(encrypt(ours, stream, age));
         Ok(rafts.into_std()?.into())
     }
@@ -238,15 +235,17 @@ impl Dialer {
 }
 
 /// Forwards raft's bytes until either side closes, or the stream is too old.
-async fn encrypt(mut raft: UnixStream, stream: Stream, age: Option<Duration>) -> io::Result<()> {
+async fn encrypt(
+    mut raft: UnixStream,
+    stream: impl AsyncRead + AsyncWrite,
+    age: Duration,
+) -> io::Result<()> {
     let (mut from_peer, mut to_peer) = tokio::io::split(stream);
-    let end = age.map(|age| Instant::now() + age);
+    let end = Instant::now() + age;
     let forward = async {
         let mut buffer = vec![0; BUFFER_BYTES];
         loop {
-            let left = end.map_or(Duration::MAX, |end| {
-                end.saturating_duration_since(Instant::now())
-            });
+            let left = end.saturating_duration_since(Instant::now());
             let read = match timeout(left.max(BETWEEN_MESSAGES), raft.read(&mut buffer)).await {
                 Ok(Ok(0)) | Err(_) => return to_peer.shutdown().await,
                 Ok(read) => read?,
@@ -259,5 +258,28 @@ async fn encrypt(mut raft: UnixStream, stream: Stream, age: Option<Duration>) ->
         ended = forward => ended,
         // The stream carries messages in one direction only, so this is its end.
         ended = from_peer.read_u8() => ended.map(drop),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn old_stream_ends_after_the_message_that_raft_has_written() {
+        let (ours, mut rafts) = UnixStream::pair().unwrap();
+        let (stream, mut peer) = tokio::io::duplex(BUFFER_BYTES);
+        let message = vec![7; 2 * BUFFER_BYTES];
+        rafts.write_all(&message).await.unwrap();
+        ours.readable().await.unwrap();
+
+        let mut received = Vec::new();
+        let (forwarded, read) = tokio::join!(
+            encrypt(ours, stream, Duration::ZERO),
+            peer.read_to_end(&mut received)
+        );
+        forwarded.unwrap();
+        read.unwrap();
+        assert_eq!(received, message);
     }
 }

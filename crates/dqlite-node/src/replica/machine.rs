@@ -79,7 +79,7 @@ impl Machine {
             sizes,
         });
         let settings = Settings {
-            group_commit: config.group_commit,
+            group_commit: sizes.group_commit,
             page_file_threshold_bytes: sizes.threshold_bytes,
             spill_bytes: sizes.spill_bytes,
             draft_window_bytes: sizes.draft_window_bytes,
@@ -314,7 +314,7 @@ impl StateMachine for Machine {
         let data_bytes = self.store.bytes();
         let disk_limit_bytes = self.host.space.log_limit(data_bytes);
         let data = if self.store.is_paged(data_bytes) {
-            Data::Paged(data_bytes)
+            Data::Paged
         } else {
             Data::InMemory(data_bytes)
         };

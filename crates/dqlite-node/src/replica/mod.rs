@@ -26,7 +26,6 @@ pub(crate) mod upkeep;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, mpsc};
@@ -374,7 +373,6 @@ pub(crate) fn raft_config(
         directory,
         heartbeat: times.heartbeat,
         election_timeout: times.election,
-        block_bytes: config.block_size_bytes.map(|bytes| bytes as usize),
         compress_snapshots: machine::compresses_snapshots(config),
         segment_bytes: dqlite_log::SEGMENT_BYTES,
         message_bytes: dqlite_raft::PART_BYTES,

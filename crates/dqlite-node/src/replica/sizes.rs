@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use dqlite_raft::Compaction;
 
-use crate::config::{NodeConfig, TrailingStrategy};
+use crate::config::NodeConfig;
 
 const MIB: u64 = 1 << 20;
 pub(crate) const DEFAULT_THRESHOLD_BYTES: u64 = 128 * MIB;
@@ -47,11 +47,11 @@ const MAX_SPILL_BYTES: u64 = 16 * MIB;
 const MAX_DRAFT_WINDOW_BYTES: u64 = 8 * MIB;
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Where the databases are, and their size.
+/// Where the databases are, and their size in memory.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Data {
     InMemory(u64),
-    Paged(u64),
+    Paged,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -80,7 +80,8 @@ pub(crate) struct Sizes {
     keep_entries: u32,
     pause_bytes: u64,
     pause_backlog_bytes: u64,
-    strategy: TrailingStrategy,
+    /// Only the simulation turns this off. Writers then keep the lock as they do under a backlog.
+    pub(crate) group_commit: bool,
 }
 
 impl Sizes {
@@ -109,7 +110,7 @@ impl Sizes {
             keep_entries: config.snapshot_trailing.min(max_entries.saturating_mul(2)),
             pause_bytes,
             pause_backlog_bytes: (log_bytes / 2).min(MAX_CHANGED_BYTES),
-            strategy: config.snapshot_trailing_strategy,
+            group_commit: true,
         }
     }
 
@@ -117,20 +118,14 @@ impl Sizes {
     pub(super) fn compaction(self, data: Data, disk_limit_bytes: u64) -> Compaction {
         let log_bytes = match data {
             Data::InMemory(_) => self.small_data_log_bytes,
-            Data::Paged(_) => self.log_bytes,
+            Data::Paged => self.log_bytes,
         };
         let max_log_bytes = log_bytes.min(disk_limit_bytes);
 
         // In memory, a changed page replaces the old one, and takes no more.
         let (after_bytes, after_backlog_bytes) = match data {
             Data::InMemory(bytes) => (bytes.max(MIN_LOG_BYTES), u64::MAX),
-            Data::Paged(_) => (u64::MAX, self.changed_bytes),
-        };
-
-        let (Data::InMemory(data_bytes) | Data::Paged(data_bytes)) = data;
-        let keep_bytes = match self.strategy {
-            TrailingStrategy::Dynamic => self.log_bytes.min(data_bytes),
-            TrailingStrategy::Static => self.log_bytes,
+            Data::Paged => (u64::MAX, self.changed_bytes),
         };
 
         Compaction {
@@ -139,7 +134,7 @@ impl Sizes {
             after_backlog_bytes: after_backlog_bytes.min(disk_limit_bytes),
             after_pages: MAX_REPLAYED_PAGES,
             keep_entries: self.keep_entries,
-            keep_bytes,
+            keep_bytes: self.log_bytes,
             // The surplus is for the entry that makes the snapshot due.
             fallback_bytes: max_log_bytes + self.log_bytes.min(max_log_bytes),
             pause_bytes: self.pause_bytes,
@@ -198,7 +193,7 @@ mod tests {
             (None, [128, 1024, 32, 64]),
         ] {
             let sizes = Sizes::new(&config, limit.map(|it| it * MIB));
-            let log = sizes.compaction(Data::Paged(MIB), u64::MAX);
+            let log = sizes.compaction(Data::Paged, u64::MAX);
             let found = [
                 sizes.threshold_bytes,
                 sizes.cache_bytes,
@@ -206,12 +201,6 @@ mod tests {
                 log.pause_bytes,
             ];
             assert_eq!(found, expected.map(|it| it * MIB));
-            let dynamic = Sizes {
-                strategy: TrailingStrategy::Dynamic,
-                ..sizes
-            };
-            let log = dynamic.compaction(Data::Paged(MIB), u64::MAX);
-            assert_eq!(log.keep_bytes, MIB);
         }
     }
 
@@ -229,7 +218,7 @@ mod tests {
         assert_eq!(limits(8192 * MIB, Data::InMemory(20 * MIB)), (20, 1000));
         assert_eq!(limits(8192 * MIB, Data::InMemory(100 * MIB)), (64, 1000));
         assert_eq!(limits(1024 * MIB, Data::InMemory(100 * MIB)), (32, 1000));
-        assert_eq!(limits(8192 * MIB, Data::Paged(900 * MIB)), (32, 128));
-        assert_eq!(limits(96 * MIB, Data::Paged(900 * MIB)), (6, 6));
+        assert_eq!(limits(8192 * MIB, Data::Paged), (32, 128));
+        assert_eq!(limits(96 * MIB, Data::Paged), (6, 6));
     }
 }

@@ -15,7 +15,7 @@ use super::connection::Caller;
 use super::listener::Listeners;
 use super::registry::{ConnectionPermit, Demand, Origin};
 use super::trust::strangers::{self, MAX_STRANGERS};
-use super::{Shared, connection};
+use super::{HANDSHAKE_TIMEOUT, Shared, connection};
 use crate::channel::{Socket, TcpOptions};
 use crate::status::counters::{RefusalReason, add};
 
@@ -140,7 +140,7 @@ async fn start_tls(shared: Arc<Shared>, tls: Tls, stream: TcpStream, place: Conn
     let (identity, from) = (tls.identity(), stream.peer_addr().ok());
     let trust = (&*identity, shared.state.revocations.refused() as _);
     let shaken = tokio::select! {
-        shaken = stream::accept_for_node(trust, stream, shared.handshake_timeout) => shaken,
+        shaken = stream::accept_for_node(trust, stream, HANDSHAKE_TIMEOUT) => shaken,
         () = place.dismissal() => return shared.counters().refuse(RefusalReason::Connections),
     };
     let stream = match shaken {

@@ -297,12 +297,8 @@ impl<'a> Client<'a> {
     }
 
     fn welcome(&self, client: u64) -> Result<(), Closed> {
-        let ours = if self.shared.runs_batches {
-            Capabilities::NODE
-        } else {
-            Capabilities::NODE.without_batches()
-        };
-        self.channel.send(&ours.welcome_message(client))
+        self.channel
+            .send(&Capabilities::NODE.welcome_message(client))
     }
 
     /// A node that disagrees with its peers says so, because every client shows this failure.

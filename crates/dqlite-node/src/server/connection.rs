@@ -25,7 +25,7 @@ use dqlite_tls::{Peer, TlsError};
 use super::cluster_requests::{Client, no_cluster};
 use super::permission::{Level, Permission, is_public_or_of_peer};
 use super::registry::{ConnectionPermit, Origin};
-use super::{Shared, databases, peer_streams};
+use super::{HANDSHAKE_TIMEOUT, Shared, databases, peer_streams};
 use crate::channel::{Channel, ClientState, Closed, Request, Socket, Wait};
 use crate::session::failures::{failure, malformed, not_leader, refused};
 use crate::session::{HolderDetail, Session, check_schema, position};
@@ -117,7 +117,7 @@ fn serve(
 /// Reads the version of the protocol.
 fn handshake(shared: &Shared, socket: &mut Socket) -> Option<u64> {
     let mut first = [0; 8];
-    let read = socket.read_exact(&mut first, Wait::within(Some(shared.handshake_timeout)));
+    let read = socket.read_exact(&mut first, Wait::within(Some(HANDSHAKE_TIMEOUT)));
     let version = u64::from_le_bytes(first);
     if read.is_ok() && [HANDSHAKE, HANDSHAKE_LEGACY].contains(&version) {
         return Some(version);

@@ -206,7 +206,7 @@ mod tests {
     async fn socket_options_and_permissions() {
         let directory = tempfile::tempdir().unwrap();
         let options = json!({"address": "127.0.0.1:1", "data_dir": directory.path(),
-                             "keepalive": [7, 2, 4], "user_timeout_ms": 9000});
+                             "keepalive": [7, 2, 4]});
         let mut config = NodeConfig::from_options(options.as_object().unwrap()).unwrap();
         config.bind_address = Some("127.0.0.1:0".to_owned());
         let listeners = Listeners::bind(&config, &[]).await.unwrap();
@@ -230,11 +230,10 @@ mod tests {
         assert_eq!(socket.tcp_keepalive_retries().unwrap(), 4);
         assert_eq!(
             socket.tcp_user_timeout().unwrap(),
-            Some(Duration::from_secs(9))
+            Some(Duration::from_secs(15))
         );
         drop(client);
         config.keepalive = (3, 3, 3);
-        config.user_timeout_ms = 30_000;
         TcpOptions::new(&config).set(&accepted).unwrap();
         let timeout = socket.tcp_user_timeout().unwrap();
         assert_eq!(timeout, Some(Duration::from_secs(12)));

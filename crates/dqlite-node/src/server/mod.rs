@@ -54,6 +54,8 @@ use crate::status::counters::Counters;
 use crate::status::node_state::NodeState;
 use crate::tls::Security;
 
+/// A new connection is closed if it does not send a valid handshake within this time.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Descriptors that are reserved for everything except clients.
 const FDS_KEPT: u64 = 128;
 /// A client's socket, and temporary files of its statements or the wakeup of its wait.
@@ -98,10 +100,8 @@ struct Shared {
     /// The members to report if raft knows none, as on a spare. A first node that has lost its disk
     /// would take an empty list as proof that no cluster exists, and create a new one.
     known_members: Mutex<Vec<NodeInfo>>,
-    handshake_timeout: Duration,
     busy_timeout: Duration,
     max_request_bytes: usize,
-    runs_batches: bool,
     /// `None` until SQL over HTTP is needed.
     http: Mutex<Option<Arc<dqlite_http::Service>>>,
 }
@@ -133,7 +133,7 @@ impl Server {
         let own_channels = ChannelSettings::new(config, Arc::clone(&sessions.live));
         let shared = Arc::new(Shared {
             sessions,
-            own_channels: Arc::new(own_channels.without_idle_timeout()),
+            own_channels: Arc::new(own_channels),
             backend: backend.subscribe(),
             authorizer: PeerAuthorizer::new(security.clone()),
             trust: Trust::new(config, &security),
@@ -143,10 +143,8 @@ impl Server {
             logged: LogLimiter::default(),
             strangers_logged: LogLimiter::default(),
             known_members: Mutex::default(),
-            handshake_timeout: Duration::from_secs_f64(config.handshake_timeout),
             busy_timeout: Duration::from_millis(config.busy_timeout_ms.into()),
             max_request_bytes: config.max_frame_bytes as usize,
-            runs_batches: config.group_commit,
             http: Mutex::default(),
             state,
         });

@@ -8,8 +8,8 @@ use dqlite_raft::Peer;
 use dqlite_tls::Peer as Certificate;
 use tokio::time::timeout;
 
-use super::Shared;
 use super::registry::{ConnectionPermit, Origin};
+use super::{HANDSHAKE_TIMEOUT, Shared};
 use crate::channel::{Request, Socket, Wait};
 use crate::peer::affiliation::Standing;
 use crate::peer::introduction;
@@ -103,8 +103,7 @@ fn authorize(
     let sender = &said.sender;
     let certified = shared.security.may_be(certificate, &sender.address);
     let authorized = certified.and_then(|()| {
-        let checked =
-            async { timeout(shared.handshake_timeout, check(shared, replica, said)).await };
+        let checked = async { timeout(HANDSHAKE_TIMEOUT, check(shared, replica, said)).await };
         let answer = shared.sessions.runtime.block_on(checked);
         let answer = answer.unwrap_or_else(|_| Err("no answer in time".to_owned()));
         // Another cluster may count this node as its member.

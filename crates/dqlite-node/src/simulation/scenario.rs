@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use dqlite_control::Options;
 use dqlite_store::PAGE_BYTES;
 use fastrand::Rng;
 use serde_json::json;
@@ -132,6 +131,7 @@ pub(super) enum Load {
     ForPermits,
 }
 
+#[expect(clippy::struct_excessive_bools, reason = "each is drawn on its own")]
 pub(super) struct Scenario {
     /// The size of the cluster at the beginning.
     pub(super) members: usize,
@@ -152,6 +152,7 @@ pub(super) struct Scenario {
     pub(super) spill_pages: Option<u64>,
     /// The client of the large database waits for room on the disks. Otherwise it is refused.
     pub(super) waits_for_room: bool,
+    group_commit: bool,
     pub(super) has_applications: bool,
     pub(super) versions: Versions,
     /// Which processes know read permits. `Mixed` draws that for each process.
@@ -167,10 +168,10 @@ pub(super) struct Scenario {
 impl Scenario {
     pub(super) fn draw(random: &mut Rng, has_applications: bool, versions: Versions) -> Self {
         let threshold = pick(random, &[3, 12, 1024]);
+        let group_commit = random.u8(..4) > 0;
         let options = json!({
             "address": "simulated:1",
             "data_dir": "/simulated",
-            "group_commit": random.u8(..4) > 0,
             "snapshot_compression": random.bool(),
             "snapshot_threshold": threshold,
             "snapshot_trailing": threshold + 1,
@@ -191,6 +192,7 @@ impl Scenario {
             log_bytes: None,
             spill_pages: None,
             waits_for_room: false,
+            group_commit,
             has_applications,
             versions,
             permit_versions: Versions::Older,
@@ -229,6 +231,7 @@ impl Scenario {
             ..self.config.clone()
         };
         let mut sizes = Sizes::new(&config, None).pausing_after(self.pause_bytes);
+        sizes.group_commit = self.group_commit;
         if let Some(bytes) = self.log_bytes {
             sizes = sizes.with_log_of(bytes);
         }

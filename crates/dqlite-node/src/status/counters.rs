@@ -33,8 +33,6 @@ pub(crate) enum RefusalReason {
     Denied,
     /// A raft stream from a node that is not a member.
     Peer,
-    /// No request for too long.
-    Idle,
     /// A transaction was idle for too long.
     IdleInTransaction,
     /// A request was not sent to its end.
@@ -45,7 +43,7 @@ pub(crate) enum RefusalReason {
     Memory,
 }
 
-const REASONS: [(RefusalReason, &str); 19] = [
+const REASONS: [(RefusalReason, &str); 18] = [
     (RefusalReason::Connections, "connections"),
     (RefusalReason::Handshake, "handshake"),
     (RefusalReason::Tls, "tls"),
@@ -60,7 +58,6 @@ const REASONS: [(RefusalReason, &str); 19] = [
     (RefusalReason::Dump, "dump"),
     (RefusalReason::Denied, "denied"),
     (RefusalReason::Peer, "peer"),
-    (RefusalReason::Idle, "idle"),
     (RefusalReason::IdleInTransaction, "idle_in_transaction"),
     (RefusalReason::Stalled, "stalled"),
     (RefusalReason::SlowReader, "slow_reader"),

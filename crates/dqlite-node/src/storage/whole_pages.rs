@@ -1,7 +1,7 @@
 //! Turns the differences in the log of a directory back into whole pages.
 //!
-//! `dqlite convert` does this on the disk, so that upstream opens the directory. A leader does it in
-//! memory, for a member that takes no differences.
+//! `dqlite convert` does this on the disk, so that upstream opens the directory. A leader does it
+//! in memory, for a member that takes no differences.
 //!
 //! Both apply the log to a store of their own. A leader begins with its present states, and a
 //! rewrite with the snapshot on the disk:

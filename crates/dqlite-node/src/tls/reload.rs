@@ -10,6 +10,8 @@ use tokio::task::JoinHandle;
 use super::Security;
 use crate::status::node_state::NodeState;
 
+/// The time between two checks for changed files.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long before its expiry a certificate causes a warning.
 const AHEAD: Duration = Duration::from_hours(14 * 24);
 /// Time between two warnings.
@@ -22,10 +24,10 @@ pub(crate) struct CertificateReloader(Option<JoinHandle<()>>);
 
 impl CertificateReloader {
     /// Starts the checks if the node uses TLS.
-    pub(crate) fn begin(interval: Duration, security: &Security, state: &Arc<NodeState>) -> Self {
+    pub(crate) fn begin(security: &Security, state: &Arc<NodeState>) -> Self {
         let (security, state) = (security.clone(), Arc::clone(state));
         let task = security.tls().is_some();
-        Self(task.then(|| tokio::spawn(watch(security, interval, state))))
+        Self(task.then(|| tokio::spawn(watch(security, state))))
     }
 }
 
@@ -49,8 +51,8 @@ pub(crate) fn reload(
     Ok(security.described())
 }
 
-async fn watch(security: Security, interval: Duration, state: Arc<NodeState>) {
-    let mut ticks = tokio::time::interval(interval);
+async fn watch(security: Security, state: Arc<NodeState>) {
+    let mut ticks = tokio::time::interval(CHECK_INTERVAL);
     let mut warned: Option<tokio::time::Instant> = None;
     loop {
         ticks.tick().await;

@@ -155,12 +155,6 @@ impl Capabilities {
         self.with(RequestKind::STATUS)
     }
 
-    /// The same features without BATCH requests.
-    #[must_use]
-    pub const fn without_batches(self) -> Self {
-        self.set(Feature::of(RequestKind::BATCH), false)
-    }
-
     pub(crate) const fn of_bits(bits: u16) -> Self {
         let mut words = [0; 16];
         words[0] = bits;

@@ -137,8 +137,7 @@ fn run_stand_in(events: &Mutex<EventLoop>, stand_in: &StandIn) {
 impl EventLoop {
     fn start(parts: Parts) -> Result<(Self, Writer), Error> {
         parts.shared.waker.open()?;
-        let directory = SystemDirectory::at(&parts.config.directory)?;
-        let directory = Arc::new(directory.with_block_bytes(parts.config.block_bytes));
+        let directory = Arc::new(SystemDirectory::at(&parts.config.directory)?);
 
         let (driver, writer) = Driver::start(parts, directory.clone(), fastrand::Rng::new())?;
         let recorder = CommitRecorder::start(directory, Arc::clone(&driver.shared))

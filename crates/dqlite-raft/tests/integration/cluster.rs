@@ -256,7 +256,6 @@ impl Cluster {
             bootstrap: id == 1,
             heartbeat: Duration::from_millis(20),
             election_timeout: ELECTION_TIMEOUT,
-            block_bytes: None,
             compress_snapshots: self.compress_snapshots,
             segment_bytes: 256 << 10,
             message_bytes: dqlite_raft::PART_BYTES,

@@ -58,9 +58,6 @@ struct Arguments {
     /// A directory for detailed logs of the nodes.
     #[arg(long)]
     logs: Option<PathBuf>,
-    /// Turn `local_reads` off, which only older executables notice.
-    #[arg(long)]
-    no_local_reads: bool,
     /// Skip the test of the checks.
     #[arg(long)]
     no_self_test: bool,
@@ -98,7 +95,6 @@ fn chaos(arguments: &Arguments) -> Result<bool, Error> {
         python: arguments.python.clone(),
         makes_mistakes: false,
         logs: arguments.logs.clone(),
-        local_reads: !arguments.no_local_reads,
     };
     if !arguments.no_self_test {
         let missed = missed_mistakes(&settings, &machines, &stop)?;

@@ -88,8 +88,6 @@ pub struct Settings {
     pub makes_mistakes: bool,
     /// A directory for the logs of the nodes.
     pub logs: Option<PathBuf>,
-    /// Leaders answer queries from their own memory.
-    pub local_reads: bool,
 }
 
 /// What this process can break besides the processes of nodes.
@@ -182,7 +180,7 @@ fn describe(
         addresses,
         |builder| {
             let builder = Network::trust_clients(builder);
-            let mut builder = builder.voters(voters).local_reads(settings.local_reads);
+            let mut builder = builder.voters(voters);
             let index = index.replace(index.get() + 1);
             builder = builder
                 .page_file_threshold_bytes(PAGE_FILE_THRESHOLDS[index % PAGE_FILE_THRESHOLDS.len()])

@@ -79,8 +79,7 @@ impl Target {
     pub fn start(kind: &Kind, fixture: &Fixture) -> Result<Self, ClusterError> {
         match kind {
             Kind::Ours(executable) => {
-                let cluster = Cluster::start_with(executable, fixture.nodes, |builder| {
-                    let mut builder = builder.option("handshake_timeout", 1.0);
+                let cluster = Cluster::start_with(executable, fixture.nodes, |mut builder| {
                     for &(name, value) in fixture.options {
                         builder = builder.option(name, value);
                     }

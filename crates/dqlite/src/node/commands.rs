@@ -24,8 +24,6 @@ pub struct Changes {
     pub trace_sql: Option<String>,
     /// Statements that take longer than this are logged; 0 logs none.
     pub slow_statement_ms: Option<u64>,
-    /// The maximum number of nodes that are asked for the leader at the same time, 1 to 256.
-    pub leader_probe_limit: Option<u32>,
 }
 
 impl Changes {

@@ -223,7 +223,6 @@ impl Node {
                 node.stop = Some(StopRequest {
                     requested_at: earlier.map_or(now, |stop| stop.requested_at),
                     deadline: earlier.map_or(deadline, |stop| stop.deadline.min(deadline)),
-                    handover: self.options.node.handover_on_stop,
                 });
                 node.wake();
             }

@@ -15,6 +15,7 @@ use std::sync::mpsc::SyncSender;
 use std::time::{Duration, Instant};
 use std::{mem, thread};
 
+use dqlite_control::options::drop_removed;
 use dqlite_control::{FromNode, FromSupervisor, Stage, State, TERMINATED};
 
 use super::node_run::{NodeRun, Startable, Starter, with_own_executable};
@@ -446,9 +447,11 @@ fn first_settings(first: &Join) -> Settings {
         own = of_supervisor;
     }
 
-    let Some(inherited) = first.program.as_ref().and_then(|it| it.inherited.clone()) else {
+    let Some(mut inherited) = first.program.as_ref().and_then(|it| it.inherited.clone()) else {
         return own;
     };
+    // The last supervisor may have been one of version 0.4.0.
+    drop_removed(&mut inherited.options);
     if inherited.is_newer_than(&own) && is_lasting(&inherited.executable) {
         return inherited;
     }

@@ -333,7 +333,7 @@ impl<'a> ProcessMonitor<'a> {
         let timeout = request.deadline.saturating_duration_since(now).mul_f64(0.9);
         let stop = ToNode::Stop {
             n: 0,
-            handover: request.handover,
+            handover: true,
             deadline_ms: u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX),
         };
         self.phase = match self.process.send(&stop) {

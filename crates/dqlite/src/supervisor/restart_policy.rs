@@ -2,22 +2,26 @@
 //!
 //! The delay doubles from 0.1 s to 5 s, ±20 %. It starts again at 0.1 s after a process that ran
 //! for a minute, and after one that was killed from outside. The node stays down after an error
-//! that a restart cannot fix, and after too many crashes. Kills from outside count as crashes only
-//! for a limit that the program has set: a lack of memory passes, and the node must then return.
+//! that a restart cannot fix, and after too many crashes. Kills from outside do not count as
+//! crashes: a lack of memory passes, and the node must then return.
 
 use std::fmt;
 use std::time::{Duration, Instant};
 
+use dqlite_control::options::RestartPolicy;
 use dqlite_control::{Stage, exit};
 use nix::sys::signal::Signal;
 
 use super::sharing::Termination;
-use crate::checked_options::{Owner, RestartRules};
+use crate::checked_options::Owner;
 use crate::shared_state::RunResult;
 
 const MIN_DELAY: Duration = Duration::from_millis(100);
 const MAX_DELAY: Duration = Duration::from_secs(5);
 const JITTER: f64 = 0.2;
+/// The node stays down after more crashes than this within [`CRASH_WINDOW`].
+const MAX_CRASHES: usize = 5;
+const CRASH_WINDOW: Duration = Duration::from_mins(1);
 /// Begins the reason to stay down after too many crashes.
 const CRASH_LOOP: &str = "crash loop";
 /// A process that ran for this long had started successfully.
@@ -87,24 +91,28 @@ pub(crate) enum RestartDecision {
 
 /// Decides what to do after the last run in `history` (oldest first). `jitter` is a random number
 /// from -1 to 1.
-pub(crate) fn decide(history: &[ProcessRun], rules: RestartRules, jitter: f64) -> RestartDecision {
+pub(crate) fn decide(
+    history: &[ProcessRun],
+    policy: RestartPolicy,
+    jitter: f64,
+) -> RestartDecision {
     let Some(last) = history.last() else {
         return RestartDecision::RestartAfter(Duration::ZERO);
     };
     if !last.exit.is_crash() {
         return RestartDecision::GiveUp(last.exit.to_string());
     }
-    if !rules.enabled {
+    if policy == RestartPolicy::Never {
         return RestartDecision::GiveUp(format!("{}; restart is \"never\"", last.exit));
     }
     let crashes = crashes_since_healthy(history);
     let recent = crashes
         .iter()
-        .filter(|run| last.ended.duration_since(run.ended) < rules.window)
-        .filter(|run| rules.has_own_limit || !run.was_killed)
+        .filter(|run| last.ended.duration_since(run.ended) < CRASH_WINDOW)
+        .filter(|run| !run.was_killed)
         .count();
-    if recent > usize::try_from(rules.max_crashes).unwrap_or(usize::MAX) {
-        let window = rules.window.as_secs_f64();
+    if recent > MAX_CRASHES {
+        let window = CRASH_WINDOW.as_secs_f64();
         let text = format!(
             "{CRASH_LOOP}: {recent} crashes in {window} s, the last: {}",
             last.exit
@@ -126,11 +134,11 @@ pub(crate) fn should_revive(
     (end, termination): (&RunResult, Option<Termination>),
     has_served: bool,
     owner: Owner,
-    rules: RestartRules,
+    policy: RestartPolicy,
 ) -> bool {
     let is_embedded = owner == Owner::Embedding;
     match end {
-        _ if !rules.enabled => false,
+        _ if policy == RestartPolicy::Never => false,
         RunResult::Stopped(_) if has_left(end) => false,
         RunResult::Stopped(_) => is_embedded || termination.is_some_and(|it| !it.is_for_all),
 
@@ -140,9 +148,7 @@ pub(crate) fn should_revive(
         }
         // Nor does one repair the only copy, and it could take the directory from `dqlite recover`.
         RunResult::Failed(failure) if failure.needs_recovery => false,
-        RunResult::Failed(failure) => {
-            has_served && !rules.has_own_limit && (is_embedded || failure.was_killed)
-        }
+        RunResult::Failed(failure) => has_served && (is_embedded || failure.was_killed),
     }
 }
 
@@ -181,13 +187,6 @@ fn delay(crashes: usize, jitter: f64) -> Duration {
 mod tests {
     use super::*;
 
-    const RULES: RestartRules = RestartRules {
-        enabled: true,
-        max_crashes: 5,
-        window: Duration::from_mins(1),
-        has_own_limit: false,
-    };
-
     /// Returns runs one after another, given as duration in seconds and exit.
     fn runs(of: &[(u64, ProcessExit)]) -> Vec<ProcessRun> {
         let mut now = Instant::now();
@@ -207,14 +206,14 @@ mod tests {
     }
 
     fn delay_ms(of: &[(u64, ProcessExit)]) -> u128 {
-        match decide(&runs(of), RULES, 0.0) {
+        match decide(&runs(of), RestartPolicy::OnCrash, 0.0) {
             RestartDecision::RestartAfter(delay) => delay.as_millis(),
             RestartDecision::GiveUp(reason) => panic!("stays down: {reason}"),
         }
     }
 
     fn reason_to_stay_down(of: &[(u64, ProcessExit)]) -> String {
-        match decide(&runs(of), RULES, 0.0) {
+        match decide(&runs(of), RestartPolicy::OnCrash, 0.0) {
             RestartDecision::RestartAfter(delay) => panic!("restarts after {delay:?}"),
             RestartDecision::GiveUp(reason) => reason,
         }
@@ -234,16 +233,9 @@ mod tests {
     }
 
     #[test]
-    fn kills_use_up_only_a_limit_that_the_program_has_set() {
+    fn kills_do_not_use_up_the_limit() {
         let kills = [(1, ProcessExit::Signal(9)); 50];
         assert_eq!(delay_ms(&kills), 100);
-
-        let own = RestartRules {
-            has_own_limit: true,
-            ..RULES
-        };
-        let decision = decide(&runs(&kills[..6]), own, 0.0);
-        assert!(matches!(decision, RestartDecision::GiveUp(reason) if is_crash_loop(&reason)));
     }
 
     #[test]
@@ -269,7 +261,7 @@ mod tests {
             (failed(Stage::DataDir), true, true),
             (RunResult::Failed(only_copy_is_damaged), true, false),
         ] {
-            let by = |owner| should_revive((&end, None), has_served, owner, RULES);
+            let by = |owner| should_revive((&end, None), has_served, owner, RestartPolicy::OnCrash);
             assert_eq!(
                 (by(Owner::Embedding), by(Owner::Program)),
                 (revives, false),
@@ -300,7 +292,7 @@ mod tests {
     #[test]
     fn jitter_is_twenty_percent() {
         let history = runs(&[(1, CRASHED)]);
-        let at = |jitter| decide(&history, RULES, jitter);
+        let at = |jitter| decide(&history, RestartPolicy::OnCrash, jitter);
         assert_eq!(
             at(1.0),
             RestartDecision::RestartAfter(Duration::from_millis(120))
@@ -320,16 +312,6 @@ mod tests {
             text,
             "crash loop: 6 crashes in 60 s, the last: killed by SIGABRT"
         );
-    }
-
-    #[test]
-    fn restart_limit_of_zero_is_respected() {
-        let rules = RestartRules {
-            max_crashes: 0,
-            ..RULES
-        };
-        let decision = decide(&runs(&[(1, CRASHED)]), rules, 0.0);
-        assert!(matches!(decision, RestartDecision::GiveUp(_)));
     }
 
     #[test]
@@ -356,11 +338,7 @@ mod tests {
 
     #[test]
     fn restart_never_is_respected() {
-        let rules = RestartRules {
-            enabled: false,
-            ..RULES
-        };
-        let decision = decide(&runs(&[(100, CRASHED)]), rules, 0.0);
+        let decision = decide(&runs(&[(100, CRASHED)]), RestartPolicy::Never, 0.0);
         let RestartDecision::GiveUp(text) = decision else {
             panic!("restarted");
         };
@@ -383,7 +361,10 @@ mod tests {
             history.push(run);
             remove_old_runs(&mut history);
             assert!(history.len() <= 3);
-            assert_eq!(decide(&all, RULES, 0.0), decide(&history, RULES, 0.0));
+            assert_eq!(
+                decide(&all, RestartPolicy::OnCrash, 0.0),
+                decide(&history, RestartPolicy::OnCrash, 0.0)
+            );
         }
     }
 }

@@ -11,7 +11,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use dqlite_control::options::find;
+use dqlite_control::options::{drop_removed, find};
 use dqlite_control::{App, FromNode, Options};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -24,9 +24,8 @@ use crate::shared_state::{REVOKED_OPTION, RunResult};
 pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// These options concern only the worker that names them, or have a rule of their own.
-const OF_EACH_WORKER: [&str; 8] = [
+const OF_EACH_WORKER: [&str; 7] = [
     "data_dir",
-    "engine",
     "executable",
     "ready_grace",
     "shared",
@@ -106,6 +105,8 @@ impl Join {
     pub(crate) fn settings(&self) -> Settings {
         let mut options = self.options.clone();
         options.retain(|name, _| !OF_EACH_WORKER.contains(&name.as_str()));
+        // Only a worker of version 0.4.0 can name these. They are not worth a restart.
+        drop_removed(&mut options);
 
         let is_embedded = self.program.as_ref().is_some_and(|it| it.is_embedded);
         if self.app.name == "python" && !is_embedded {

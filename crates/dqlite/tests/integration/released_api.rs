@@ -13,9 +13,7 @@ mod moved {
         Answer, App, FromNode, HandedOver, LINE_BYTES_MAX, Member, Missing, Received, Refusal,
         Role, RoleChange, Stage, State, ToNode, Tried, Unreadable, VERSION, read, write,
     };
-    use dqlite::{
-        Complaint, InitialState, LogLevel, OnDamage, TlsVersion, TrailingStrategy, TwoNode,
-    };
+    use dqlite::{Complaint, InitialState, LogLevel, OnDamage, TlsVersion, TwoNode};
 }
 
 #[test]

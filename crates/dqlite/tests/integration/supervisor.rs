@@ -332,18 +332,13 @@ fn crash_after_serving_is_restarted() {
 #[test]
 fn crash_loop_ends_in_failed() {
     let fake = Fake::new();
-    let limit = Duration::from_mins(1);
-    let node = fake
-        .builder("crash-loop")
-        .restart_limit(2, limit)
-        .build()
-        .unwrap();
+    let node = fake.builder("crash-loop").build().unwrap();
     let events = node.events();
     // The crash can happen before or after the start returns.
     let _either = node.start();
     let why = await_state(&events, State::Failed);
     assert!(
-        why.starts_with("crash loop: 3 crashes in 60 s, the last: killed by SIGSEGV"),
+        why.starts_with("crash loop: 6 crashes in 60 s, the last: killed by SIGSEGV"),
         "{why}"
     );
     assert!(why.contains("assertion failed"), "{why}");
@@ -495,11 +490,7 @@ fn interrupted_start_leaves_no_process() {
 #[test]
 fn stop_during_restart_delay_is_immediate() {
     let fake = Fake::new();
-    let node = fake
-        .builder("crash-loop")
-        .restart_limit(100, TIMEOUT)
-        .build()
-        .unwrap();
+    let node = fake.builder("crash-loop").build().unwrap();
     let events = node.events();
     let _either = node.start();
     await_state(&events, State::Restarting);

@@ -25,7 +25,7 @@ pub(crate) enum Tls {
     ///
     /// The links between nodes keep the certificate with which they were opened. So after a node's
     /// certificate is renewed, its peers count the former one as in use, and may warn of its
-    /// expiry. The links are opened again after `tls_max_stream_age`, or when that node restarts.
+    /// expiry. The links are opened again after a day, or when that node restarts.
     Issue(IssueOptions),
     /// Print the content of certificates. The exit status is 3 if one is not valid today.
     Show {

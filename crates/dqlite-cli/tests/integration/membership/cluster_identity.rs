@@ -23,7 +23,7 @@ use dqlite_testkit::{Cluster, ports, raw_client};
 const EXECUTABLE: &str = env!("CARGO_BIN_EXE_dqlite");
 
 fn three(options: impl Fn(NodeBuilder) -> NodeBuilder) -> Cluster {
-    let options = |builder: NodeBuilder| options(builder.option("handover_on_stop", false));
+    let options = |builder: NodeBuilder| options(builder.option("handover_timeout", 0));
     Cluster::describe(Path::new(EXECUTABLE), 3, options).unwrap()
 }
 

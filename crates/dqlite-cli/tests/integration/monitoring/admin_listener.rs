@@ -261,9 +261,7 @@ fn probes_need_no_token_and_give_no_reason_without_it() {
     std::fs::write(&file, format!("{TOKEN}\n")).unwrap();
     let (node, admin) = node(&directory, |builder| {
         let builder = builder.admin_token_file(&file).cluster([&absent]);
-        builder
-            .option("tls_reload_interval", 1)
-            .ready_grace(Duration::ZERO)
+        builder.ready_grace(Duration::ZERO)
     });
     node.start().unwrap();
     assert_eq!(get(&admin, "/livez"), (200, "ok\n".to_owned()));

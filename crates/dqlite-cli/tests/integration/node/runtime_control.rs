@@ -124,20 +124,6 @@ fn invalid_change_changes_nothing() {
                 ..Changes::default()
             },
         ),
-        (
-            "leader_probe_limit",
-            Changes {
-                leader_probe_limit: Some(0),
-                ..Changes::default()
-            },
-        ),
-        (
-            "leader_probe_limit",
-            Changes {
-                leader_probe_limit: Some(257),
-                ..Changes::default()
-            },
-        ),
     ];
     for (name, changes) in wrong {
         match set(&node, &changes) {
@@ -154,9 +140,9 @@ fn invalid_change_changes_nothing() {
     };
     let refusal = set_option("voters", 5).unwrap_err().to_string();
     assert!(refusal.contains("cannot be changed"), "{refusal}");
-    set_option("leader_probe_limit", 256).unwrap();
+    set_option("statement_timeout", 256).unwrap();
     let settings = &node.status(TIMEOUT).unwrap()["settings"];
-    assert_eq!(settings["leader_probe_limit"], 256);
+    assert_eq!(settings["statement_timeout"], 256.0);
     assert_eq!(settings["trace_sql"], "off");
     assert_eq!(settings["slow_statement_ms"], 0);
 }

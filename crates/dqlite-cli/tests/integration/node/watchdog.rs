@@ -77,7 +77,6 @@ fn unresponsive_raft_is_restarted() {
     let dir = tempfile::tempdir().unwrap();
     let node = Node::builder(ports::free_address().unwrap(), dir.path())
         .executable(EXECUTABLE)
-        .option("watchdog_timeout", 1.0)
         .build()
         .unwrap();
     let events = node.events();

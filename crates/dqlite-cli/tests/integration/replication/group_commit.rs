@@ -1,7 +1,7 @@
 //! Writes that are committed together give the same results as writes that are committed alone.
 //!
-//! Random programs run on many connections at once, on a node with group commit and on one without.
-//! Each connection has its own tables, so that its results do not depend on the others.
+//! Random programs run on many connections at once on one node, and one after the other on a second
+//! node. Each connection has its own tables, so that its results do not depend on the others.
 
 #![expect(
     clippy::unwrap_used,
@@ -116,6 +116,15 @@ impl Random {
     }
 }
 
+/// How the programs run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Order {
+    /// All run at once.
+    Together,
+    /// One runs at a time, so no write shares its commit.
+    Alone,
+}
+
 struct Served {
     node: Node,
     address: String,
@@ -123,12 +132,11 @@ struct Served {
 }
 
 impl Served {
-    fn start(group_commit: bool) -> Self {
+    fn start() -> Self {
         let directory = TempDir::new().unwrap();
         let address = ports::free_address().unwrap();
         let node = Node::builder(address.clone(), directory.path().join("node"))
             .executable(EXECUTABLE)
-            .option("group_commit", group_commit)
             // On a busy machine, a long statement keeps the next writer waiting for many seconds.
             .option("busy_timeout_ms", 3_600_000)
             .start()
@@ -338,8 +346,8 @@ fn last_insert_id(raw: &mut Raw) -> i64 {
     }
 }
 
-/// Runs all programs at the same time and returns their transcripts and the resulting tables.
-fn run_all(served: &Served, seed: u64) -> Vec<Vec<String>> {
+/// Runs all programs, and returns their transcripts and the resulting tables.
+fn run_all(served: &Served, order: Order, seed: u64) -> Vec<Vec<String>> {
     let mut raw = served.open();
     raw.run("CREATE TABLE shared(n); INSERT INTO shared VALUES (0)")
         .unwrap();
@@ -347,12 +355,15 @@ fn run_all(served: &Served, seed: u64) -> Vec<Vec<String>> {
         raw.run(&SCHEMA.replace("{c}", &client.to_string()))
             .unwrap();
     }
-    let mut transcripts: Vec<_> = thread::scope(|scope| {
-        let start =
-            |client| scope.spawn(move || transcript(served, client, &program(seed, client)));
-        let clients: Vec<_> = (0..CLIENTS).map(start).collect();
-        clients.into_iter().map(|one| one.join().unwrap()).collect()
-    });
+    let run = |client| transcript(served, client, &program(seed, client));
+    let mut transcripts: Vec<_> = match order {
+        Order::Alone => (0..CLIENTS).map(run).collect(),
+        Order::Together => thread::scope(|scope| {
+            let start = |client| scope.spawn(move || run(client));
+            let clients: Vec<_> = (0..CLIENTS).map(start).collect();
+            clients.into_iter().map(|one| one.join().unwrap()).collect()
+        }),
+    };
     let mut contents = Vec::new();
     let mut read = |table: &str| {
         raw.send(&[query(&format!("SELECT * FROM {table}"))])
@@ -372,9 +383,9 @@ fn run_all(served: &Served, seed: u64) -> Vec<Vec<String>> {
 #[test]
 fn long_tier_grouped_writes_have_the_results_of_single_ones() {
     let seed = env::var("SEED").map_or(1, |seed| seed.parse().unwrap());
-    let [grouping, single] = [true, false].map(Served::start);
-    let found = run_all(&grouping, seed);
-    let expected = run_all(&single, seed);
+    let [grouping, single] = [Served::start(), Served::start()];
+    let found = run_all(&grouping, Order::Together, seed);
+    let expected = run_all(&single, Order::Alone, seed);
     for (found, expected) in found.iter().zip(&expected) {
         for (found, expected) in found.iter().zip(expected) {
             assert_eq!(found, expected, "SEED={seed}");
@@ -393,7 +404,7 @@ fn ids(raw: &mut Raw) -> Bytes {
 
 #[test]
 fn queued_write_ends_with_interrupt_or_client() {
-    let served = Served::start(true);
+    let served = Served::start();
     let [mut holder, mut first, mut second, mut third, mut fourth] =
         std::array::from_fn(|_| served.open());
     holder
@@ -423,7 +434,7 @@ fn queued_write_ends_with_interrupt_or_client() {
 fn queued_statements_of_any_length_get_their_results() {
     const LONG: &str = "INSERT INTO t(id) WITH RECURSIVE n(i) AS \
                         (SELECT 10 UNION ALL SELECT i + 1 FROM n LIMIT 500000) SELECT i FROM n";
-    let served = Served::start(true);
+    let served = Served::start();
     let [mut holder, mut first, mut second, mut third] = std::array::from_fn(|_| served.open());
     holder
         .run("CREATE TABLE t(id INTEGER PRIMARY KEY)")
@@ -446,7 +457,7 @@ fn queued_statements_of_any_length_get_their_results() {
 
 #[test]
 fn transactions_of_several_clients_share_a_commit() {
-    let served = Served::start(true);
+    let served = Served::start();
     let mut holder = served.open();
     holder
         .run("CREATE TABLE parents(id INTEGER PRIMARY KEY, name)")

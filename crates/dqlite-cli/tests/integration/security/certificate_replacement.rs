@@ -54,9 +54,7 @@ fn trust_both_signers(cluster: &TlsCluster) -> Authority {
 fn certificates_change_under_load() {
     // This test needs no election, but a busy machine can delay a leader for longer than 0.3 s.
     let cluster = TlsCluster::describe(3, |builder| {
-        builder
-            .option("tls_max_stream_age", 2.0)
-            .network_latency(Duration::from_millis(100))
+        builder.network_latency(Duration::from_millis(100))
     });
     cluster.start_all();
     let config = cluster.client(cluster.files("app"));

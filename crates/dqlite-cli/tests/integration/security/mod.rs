@@ -50,8 +50,6 @@ impl TlsCluster {
                 .executable(EXECUTABLE)
                 .restart(false)
                 .ready_grace(Duration::ZERO)
-                .option("tls_reload_interval", 1.0)
-                .option("handshake_timeout", 2.0)
                 .tls(at("node.pem"), at("node.key"), at("ca.pem"));
             let builder = if size > 1 {
                 builder.cluster(&addresses)

@@ -6,7 +6,7 @@ use std::process::{Command, Output};
 use std::time::{Duration, SystemTime};
 
 use dqlite::blocking::Connection;
-use dqlite::{Config, Node};
+use dqlite::{Config, Event, Node};
 use dqlite_testkit::certificates::Authority;
 use dqlite_testkit::ports;
 use nix::sys::signal::{Signal, kill};
@@ -144,19 +144,27 @@ fn tls_show_reports_invalid_certificates() {
 
 #[test]
 fn sighup_reloads_certificates() {
-    let cluster = TlsCluster::describe(1, |builder| builder.option("tls_reload_interval", 3600));
+    let cluster = TlsCluster::describe(1, |builder| builder);
     cluster.start_all();
     let node = &cluster.nodes[0];
     let facts = || node.status(TIMEOUT).unwrap()["tls"].clone();
     let before = facts();
     assert_eq!(before["subject"], format!("CN={HOST}"));
     assert_eq!(before["names"], serde_json::json!([HOST]));
+
+    // Without the signal, the node reads only files that have changed.
+    let events = node.events();
+    let pid = i32::try_from(node.pid().unwrap()).unwrap();
+    kill(Pid::from_raw(pid), Signal::SIGHUP).unwrap();
+    await_that("the reload", || {
+        let is_reload = |event| matches!(event, Event::Log(line) if line.contains("read again"));
+        events.try_iter().any(is_reload)
+    });
+
     let days = Duration::from_hours(24 * 20);
     let now = SystemTime::now();
     let longer = cluster.signer.issue_between(&[HOST], now, now + days);
     cluster.issue("node", &longer);
-    let pid = i32::try_from(node.pid().unwrap()).unwrap();
-    kill(Pid::from_raw(pid), Signal::SIGHUP).unwrap();
     await_that("the new certificate", || {
         facts()["not_after"] != before["not_after"]
     });

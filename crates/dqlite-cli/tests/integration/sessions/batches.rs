@@ -10,6 +10,7 @@ use dqlite::blocking::{Connection, Pool};
 use dqlite::pool::Options;
 use dqlite::{Batch, Code, Config, Node, Outcome};
 use dqlite_testkit::cluster::await_that;
+use dqlite_testkit::stock_cluster::{StockNode, StockOptions};
 use dqlite_testkit::{Cluster, ports};
 use tempfile::TempDir;
 
@@ -27,18 +28,25 @@ fn config(address: &str) -> Config {
 }
 
 /// Starts a node and opens a connection to a database with tables.
-fn start(group_commit: bool) -> (Node, Config, TempDir) {
+fn start() -> (Node, Config, TempDir) {
     let directory = TempDir::new().unwrap();
     let address = ports::free_address().unwrap();
     let node = Node::builder(address.clone(), directory.path().join("node"))
         .executable(EXECUTABLE)
-        .option("group_commit", group_commit)
         .start()
         .unwrap();
     node.wait_ready(LONG).unwrap();
     let config = config(&address);
     create_tables(&config);
     (node, config, directory)
+}
+
+/// Upstream knows no batches, so the client sends it the statements one by one.
+fn start_upstream() -> (StockNode, Config) {
+    let node = StockNode::start(&StockOptions::default()).unwrap();
+    let config = config(&node.address);
+    create_tables(&config);
+    (node, config)
 }
 
 fn create_tables(config: &Config) {
@@ -64,11 +72,11 @@ fn count(connection: &mut Connection, table: &str) -> i64 {
     connection.query_scalar(&sql, ()).unwrap()
 }
 
-/// With group commit, the node runs the statements; without it, the client sends them one by one.
 #[test]
 fn batch_has_the_same_results_with_every_server() {
-    for group_commit in [true, false] {
-        let (node, config, _directory) = start(group_commit);
+    let (node, ours, _directory) = start();
+    let (_upstream, theirs) = start_upstream();
+    for (config, is_ours) in [(ours, true), (theirs, false)] {
         let mut connection = Connection::open(&config).unwrap();
         let batch = order("Ada", Some("tea"))
             .statement(
@@ -87,7 +95,7 @@ fn batch_has_the_same_results_with_every_server() {
         count(&mut connection, "orders");
         let before = requests();
         let results = connection.run_batch(&batch).unwrap();
-        assert_eq!(requests() - before == 1, group_commit);
+        assert_eq!(requests() - before, u64::from(is_ours));
         let numbers = results.iter().map(|result| {
             (
                 result.last_insert_id,
@@ -102,7 +110,7 @@ fn batch_has_the_same_results_with_every_server() {
             (None, 0, 1),
             (None, 2, 0),
         ];
-        assert_eq!(numbers.collect::<Vec<_>>(), expected, "{group_commit}");
+        assert_eq!(numbers.collect::<Vec<_>>(), expected, "{is_ours}");
         assert_eq!(results[2].rows[0].get::<i64>("id").unwrap(), 2);
         assert_eq!(results[3].rows[0].get::<String>(0).unwrap(), "tea");
         let reads = Batch::new().statement("SELECT 7", ()).unwrap();
@@ -113,8 +121,9 @@ fn batch_has_the_same_results_with_every_server() {
 
 #[test]
 fn failed_statement_undoes_the_batch_and_is_named() {
-    for group_commit in [true, false] {
-        let (_node, config, _directory) = start(group_commit);
+    let (_node, ours, _directory) = start();
+    let (_upstream, theirs) = start_upstream();
+    for config in [ours, theirs] {
         let mut connection = Connection::open(&config).unwrap();
         connection.run_batch(&order("Ada", Some("tea"))).unwrap();
         for (batch, index, code) in [
@@ -148,7 +157,7 @@ fn failed_statement_undoes_the_batch_and_is_named() {
 
 #[test]
 fn batch_in_a_transaction_is_part_of_it() {
-    let (_node, config, _directory) = start(true);
+    let (_node, config, _directory) = start();
     let mut connection = Connection::open(&config).unwrap();
     let mut transaction = connection.transaction().unwrap();
     transaction.run_batch(&order("Ada", Some("tea"))).unwrap();

@@ -241,7 +241,7 @@ fn malformed_large_request_is_not_executed() {
 
 #[test]
 fn connection_without_handshake_is_closed() {
-    let served = Served::start_with(|builder| builder.option("handshake_timeout", 0.3));
+    let served = Served::start();
     let mut silent = Raw::silent(&served.address).unwrap();
     let mut half = Raw::silent(&served.address).unwrap();
     half.send_bytes(&[1, 0, 0]).unwrap();
@@ -271,24 +271,15 @@ fn connection_limit_is_enforced() {
 }
 
 #[test]
-fn idle_and_stalled_connections_are_closed() {
-    let served = Served::start_with(|builder| {
-        builder
-            .option("progress_timeout", 0.3)
-            .option("idle_timeout", 1.0)
-    });
+fn stalled_connection_is_closed() {
+    let served = Served::start_with(|builder| builder.option("progress_timeout", 0.3));
     let mut half = served.open();
-    let mut silent = served.open();
     let bytes = encode(&[query("SELECT 1")]);
     half.send_bytes(&bytes[..bytes.len() - 1]).unwrap();
-    for (client, option) in [
-        (&mut half, "progress_timeout"),
-        (&mut silent, "idle_timeout"),
-    ] {
-        let reason = client.reply().unwrap().failure().unwrap();
-        assert!(reason.message.contains(option), "{reason:?}");
-        assert!(client.is_closed().unwrap());
-    }
+
+    let reason = half.reply().unwrap().failure().unwrap();
+    assert!(reason.message.contains("progress_timeout"), "{reason:?}");
+    assert!(half.is_closed().unwrap());
 }
 
 #[test]

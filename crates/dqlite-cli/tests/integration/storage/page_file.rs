@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use dqlite::blocking::Connection;
 use dqlite::control::FromNode;
-use dqlite::{Config, Consistency, Event, Node, NodeBuilder, Outcome, TrailingStrategy};
+use dqlite::{Config, Consistency, Event, Node, NodeBuilder, Outcome};
 use dqlite_client::admin::blocking::Admin;
 use dqlite_log::names;
 use dqlite_testkit::Cluster;
@@ -483,8 +483,7 @@ fn older_root_and_the_log_replace_a_damaged_root() {
 #[test]
 fn checkpoint_after_a_drop_keeps_the_log_since_the_older_root() {
     let cluster = start(1, 300, |node| {
-        let node = node.snapshot_threshold(64).snapshot_trailing(1000);
-        node.snapshot_trailing_strategy(TrailingStrategy::Dynamic)
+        node.snapshot_threshold(64).snapshot_trailing(1000)
     });
     let (node, mut client) = (cluster.node(0), connect(&cluster));
     let before = snapshots(node).pop().unwrap();

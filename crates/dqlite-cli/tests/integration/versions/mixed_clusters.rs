@@ -83,7 +83,7 @@ fn send_snapshot(founder: Program, leads: Program, follows: Program) {
 mod mixed {
     use super::*;
 
-    /// libdqlite does not read the mark in `info.yaml`. It stops at the first entry with differences.
+    /// libdqlite does not read the mark in `info.yaml`. It fails at the first difference.
     #[test]
     fn unmodified_node_starts_on_our_directory_only_after_a_conversion() {
         let directory = tempfile::tempdir().unwrap();

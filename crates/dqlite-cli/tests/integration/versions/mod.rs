@@ -2,3 +2,4 @@
 
 mod go_dqlite;
 mod mixed_clusters;
+mod shared_node;

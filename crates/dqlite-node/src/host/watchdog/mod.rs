@@ -21,12 +21,13 @@ use dqlite_control::State;
 
 use self::restarts::Uptime;
 use self::unresponsive::{ResponseMonitor, Sample};
-use crate::channel::timeout;
 use crate::error::{HostError, WatchdogVerdict};
 use crate::node_context::NodeContext;
 use crate::resources::disk_health::assessment::Problem;
 
 const INTERVAL: Duration = Duration::from_millis(200);
+/// Raft's thread may be stuck for this long, or for two election timeouts if that is more.
+const MIN_SILENCE: Duration = Duration::from_secs(5);
 /// How long the node's runtime may take to act on a verdict.
 const ACT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The file with the restarts after raft had stopped, one a line.
@@ -66,8 +67,8 @@ impl Watchdog {
 fn watch(node: &NodeContext, wait: &impl Fn(Duration) -> bool) -> Option<HostError> {
     let (replica, clock) = (&node.replica, &node.replica.signals.clock);
     // Raft runs at each heartbeat interval, which may be long.
-    let silence = timeout(node.config.watchdog_timeout).map(|it| it.max(replica.times.election));
-    let (mut monitor, mut read_at) = (silence.map(ResponseMonitor::new), clock.read_at());
+    let silence = MIN_SILENCE.max(2 * node.config.election_timeout());
+    let (mut monitor, mut read_at) = (ResponseMonitor::new(silence), clock.read_at());
     let (warned, mut has_run) = (Once::new(), true);
     while wait(INTERVAL) {
         if let Some(leader) = replica.signals.diverged_from.get() {
@@ -84,9 +85,7 @@ fn watch(node: &NodeContext, wait: &impl Fn(Duration) -> bool) -> Option<HostErr
             }
             continue;
         }
-        let Some(monitor) = &mut monitor else {
-            continue;
-        };
+
         // A sample reads a file in /proc, so sampling begins only with a silence.
         let answered = has_run;
         has_run = std::mem::replace(&mut read_at, clock.read_at()) != read_at;

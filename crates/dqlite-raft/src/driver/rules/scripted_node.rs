@@ -369,7 +369,6 @@ fn config(own: u64) -> Config {
         bootstrap: false,
         heartbeat: HEARTBEAT,
         election_timeout: TIMEOUT,
-        block_bytes: None,
         compress_snapshots: false,
         segment_bytes: 64 << 10,
         // A message has one entry, unless a rule demands more.

@@ -3,9 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use dqlite_control::options::{
-    InitialState, LogLevel, OnDamage, TlsVersion, TrailingStrategy, TwoNode,
-};
+use dqlite_control::options::{InitialState, LogLevel, OnDamage, TlsVersion, TwoNode};
 use dqlite_control::{describe_node_option, describe_supervisor_option};
 use serde_json::{Map, Value};
 
@@ -40,25 +38,18 @@ impl NodeBuilder {
         fn two_node(policy: TwoNode) => option(two_node);
         fn roles_interval(interval: Duration) => seconds(roles_interval);
         fn offline_after(silence: Duration) => seconds(offline_after);
-        fn leader_probe_limit(nodes: u32) => option(leader_probe_limit);
         fn network_latency(latency: Duration) => milliseconds(network_latency_ms);
         fn busy_timeout(timeout: Duration) => milliseconds(busy_timeout_ms);
-        fn group_commit(group: bool) => option(group_commit);
         fn snapshot_threshold(entries: u32) => option(snapshot_threshold);
         fn snapshot_trailing(entries: u32) => option(snapshot_trailing);
-        fn snapshot_trailing_strategy(strategy: TrailingStrategy)
-            => option(snapshot_trailing_strategy);
         fn snapshot_compression(compress: bool) => option(snapshot_compression);
-        fn copy_above_bytes(bytes: u32) => option(copy_above_bytes);
         fn copy_bytes_per_second(bytes: u64) => option(copy_bytes_per_second);
         fn memory_limit_bytes(bytes: u64) => option(memory_limit_bytes);
         fn page_file_threshold_bytes(bytes: u64) => option(page_file_threshold_bytes);
         fn page_cache_bytes(bytes: u64) => option(page_cache_bytes);
         fn whole_pages(whole_pages: bool) => option(whole_pages);
-        fn block_size_bytes(bytes: u32) => option(block_size_bytes);
         fn auto_recovery(recover: bool) => option(auto_recovery);
         fn on_damage(policy: OnDamage) => option(on_damage);
-        fn worker_threads(threads: u32) => option(worker_threads);
         fn secret(secret: &str) => option(secret);
         fn secret_file(path: impl AsRef<Path>) => path(secret_file);
         fn tls_cert(path: impl AsRef<Path>) => path(tls_cert);
@@ -66,18 +57,12 @@ impl NodeBuilder {
         fn tls_ca(path: impl AsRef<Path>) => path(tls_ca);
         fn tls_server_name(name: &str) => option(tls_server_name);
         fn tls_min_version(version: TlsVersion) => option(tls_min_version);
-        fn tls_reload_interval(interval: Duration) => seconds(tls_reload_interval);
-        fn tls_max_stream_age(age: Duration) => seconds(tls_max_stream_age);
         fn max_connections(connections: u32) => option(max_connections);
         fn max_frame_bytes(bytes: u32) => option(max_frame_bytes);
         fn max_reply_bytes(bytes: u32) => option(max_reply_bytes);
-        fn handshake_timeout(timeout: Duration) => seconds(handshake_timeout);
-        fn idle_timeout(timeout: Duration) => seconds(idle_timeout);
         fn idle_in_transaction_timeout(timeout: Duration) => seconds(idle_in_transaction_timeout);
         fn progress_timeout(timeout: Duration) => seconds(progress_timeout);
         fn statement_timeout(timeout: Duration) => seconds(statement_timeout);
-        fn local_reads(enabled: bool) => option(local_reads);
-        fn user_timeout(timeout: Duration) => milliseconds(user_timeout_ms);
         fn admin_address(address: &str) => option(admin_address);
         fn admin_token(token: &str) => option(admin_token);
         fn admin_token_file(path: impl AsRef<Path>) => path(admin_token_file);
@@ -90,16 +75,13 @@ impl NodeBuilder {
         fn archive(place: impl AsRef<Path>) => path(archive);
         fn archive_keep(time: Duration) => with_unit(archive_keep);
         fn archive_key_file(path: impl AsRef<Path>) => path(archive_key_file);
-        fn handover_on_stop(handover: bool) => option(handover_on_stop);
         fn handover_timeout(timeout: Duration) => seconds(handover_timeout);
-        fn watchdog_timeout(timeout: Duration) => seconds(watchdog_timeout);
         fn log_level(level: LogLevel) => option(log_level);
         fn trace_sql(level: LogLevel) => option(trace_sql);
         fn slow_statement(limit: Duration) => milliseconds(slow_statement_ms);
     }
 
     setters! { describe_supervisor_option:
-        fn engine(path: impl AsRef<Path>) => path(engine);
         fn executable(path: impl AsRef<Path>) => path(executable);
         fn start_timeout(timeout: Duration) => seconds(start_timeout);
         fn ready_grace(grace: Duration) => seconds(ready_grace);
@@ -182,12 +164,6 @@ impl NodeBuilder {
         self.option("restart", if restart { "on-crash" } else { "never" })
     }
 
-    /// The node stays down after more than `crashes` crashes within `window`.
-    pub fn restart_limit(self, crashes: u32, window: Duration) -> Self {
-        let pair = vec![Value::from(crashes), Value::from(window.as_secs_f64())];
-        self.option("restart_limit", pair)
-    }
-
     fn milliseconds(self, name: &str, duration: Duration) -> Self {
         let whole = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         self.option(name, whole)
@@ -231,15 +207,12 @@ mod tests {
         with_http_options()
             .snapshot_threshold(8)
             .snapshot_trailing(8)
-            .snapshot_trailing_strategy(TrailingStrategy::Dynamic)
             .snapshot_compression(false)
-            .copy_above_bytes(65_536)
             .copy_bytes_per_second(1)
             .memory_limit_bytes(1)
             .page_file_threshold_bytes(1)
             .page_cache_bytes(65_536)
             .whole_pages(true)
-            .block_size_bytes(4096)
             .auto_recovery(false)
             .on_damage(OnDamage::Fail)
     }
@@ -260,47 +233,34 @@ mod tests {
             .two_node(TwoNode::Voters)
             .roles_interval(SECOND)
             .offline_after(SECOND)
-            .leader_probe_limit(1)
             .network_latency(Duration::from_millis(5))
             .busy_timeout(SECOND)
-            .group_commit(true)
-            .worker_threads(4)
             .tls("/c", "/k", "/a")
             .tls_server_name("db")
             .tls_min_version(TlsVersion::Tls12)
             .tls_admin(["*.ops"])
             .tls_revoked(["reports"])
-            .tls_reload_interval(SECOND)
-            .tls_max_stream_age(SECOND)
             .max_connections(1)
             .max_frame_bytes(65_536)
             .max_reply_bytes(1 << 30)
-            .handshake_timeout(SECOND)
-            .idle_timeout(SECOND)
             .idle_in_transaction_timeout(SECOND)
             .progress_timeout(SECOND)
             .statement_timeout(SECOND)
-            .local_reads(true)
             .keepalive(SECOND, SECOND, 1)
-            .user_timeout(SECOND)
             .extensions(["/vec0"])
-            .engine("/e")
             .executable("/x")
             .env("A", "1")
             .env("B", "2")
             .start_timeout(SECOND)
             .ready_grace(SECOND)
             .stop_timeout(SECOND)
-            .handover_on_stop(false)
             .handover_timeout(SECOND)
             .restart(false)
-            .restart_limit(1, SECOND)
             .admin_address("127.0.0.1:2")
             .admin_token("correct horse battery")
             .archive("s3://bucket/prefix")
             .archive_keep(60 * SECOND)
             .archive_key_file("/k")
-            .watchdog_timeout(SECOND)
             .log_level(LogLevel::Debug)
             .trace_sql(LogLevel::Debug)
             .slow_statement(SECOND)
