@@ -143,7 +143,7 @@ pub use dqlite_client::*;
 pub use bundled_executable::embedded_executable;
 pub use crash_report::CrashReport;
 pub use dqlite_control::options::{
-    Complaint, InitialState, LogLevel, OnDamage, TlsVersion, TrailingStrategy, TwoNode,
+    Complaint, InitialState, LogLevel, OnDamage, TlsVersion, TwoNode,
 };
 pub use dqlite_control::{FromNode, HandedOver, Options, Stage, State, Tried};
 pub use embedding::{Embedded, Embedding};

@@ -18,13 +18,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use dqlite_control::network::{TRUSTED_NETWORKS_VARIABLE, add_trusted_networks};
-use dqlite_control::options::{Complaint, NodeConfig, check_changes};
+use dqlite_control::options::{Complaint, NodeConfig, check_changes, drop_removed};
 use dqlite_control::{
     FromNode, Options, Received, Refusal, TERMINATED, ToNode, VERSION, exit, read as read_message,
     write as write_message,
 };
 use dqlite_node::command::Command;
-use dqlite_node::config::ExtraConfig;
 use dqlite_node::in_flight::InFlight;
 use dqlite_node::{HostError, LIBDQLITE_VERSION, exit_now, host};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
@@ -90,17 +89,23 @@ fn serve(parent: &Parent, started: Instant) -> i32 {
 
 /// Reads the options and configures the process. Returns `None` if the application ended before it
 /// sent options.
-fn prepare(lines: &mut impl BufRead) -> Result<Option<(NodeConfig, ExtraConfig)>, HostError> {
+fn prepare(lines: &mut impl BufRead) -> Result<Option<NodeConfig>, HostError> {
     let Some(mut options) = read_options(lines)? else {
         return Ok(None);
     };
     let variable = std::env::var(TRUSTED_NETWORKS_VARIABLE).ok();
     add_trusted_networks(&mut options, variable.as_deref());
 
+    // A shared supervisor of version 0.4.0 passes on options that no program names any more.
+    let dropped = drop_removed(&mut options);
     let config = NodeConfig::from_options(&options).map_err(HostError::Config)?;
     log::to_stderr(config.log_level);
+    for name in dropped {
+        tracing::warn!("the option {name} of an earlier version is ignored");
+    }
+
     raise_descriptor_limit();
-    Ok(Some((config, ExtraConfig::read_checked(&options))))
+    Ok(Some(config))
 }
 
 /// The event about libdqlite, which is a part of this executable.
@@ -157,7 +162,7 @@ fn raise_descriptor_limit() {
 
 /// Runs the host, with one thread that reads commands and one that writes events.
 fn run_host(
-    config: (NodeConfig, ExtraConfig),
+    config: NodeConfig,
     process: host::ProcessResources,
     lines: BufReader<Stdin>,
     parent: &Parent,

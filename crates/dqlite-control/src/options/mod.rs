@@ -1,6 +1,6 @@
 //! The options of a node: one table of names, types, ranges and defaults.
 //!
-//! An option is a row in `table.rs`. The row defines the field of [`NodeConfig`], [`ExtraConfig`]
+//! An option is a row in `table.rs`. The row defines the field of [`NodeConfig`]
 //! or [`SupervisorOptions`], the check of its value, whether it can be changed at run time, and
 //! its description in `dqlite node --help`, the builder and the manual. `cargo test -p
 //! dqlite-control` says which generated documentation is out of date.
@@ -8,6 +8,7 @@
 mod check;
 mod documentation;
 mod enums;
+mod removed;
 mod retention;
 mod table;
 mod value_type;
@@ -20,12 +21,10 @@ use crate::Options;
 
 pub use check::{Complaint, MIN_TOKEN_BYTES, check, check_changes};
 pub use documentation::{help_text, markdown_row, markdown_table, python_class};
-pub use enums::{
-    InitialState, LogLevel, OnDamage, RestartPolicy, TlsVersion, TraceSql, TrailingStrategy,
-    TwoNode,
-};
+pub use enums::{InitialState, LogLevel, OnDamage, RestartPolicy, TlsVersion, TraceSql, TwoNode};
+pub use removed::{REMOVED, drop_removed, removal};
 pub use retention::apply_units;
-pub use table::{ExtraConfig, Id, NodeConfig, SharingOptions, SupervisorOptions, UnixSocket};
+pub use table::{Id, NodeConfig, SharingOptions, SupervisorOptions, UnixSocket};
 pub use value_type::ValueType;
 
 /// The id of a node that creates a cluster without knowing any other node. go-dqlite uses the same

@@ -79,7 +79,7 @@ impl Machine {
             sizes,
         });
         let settings = Settings {
-            group_commit: config.group_commit,
+            group_commit: sizes.group_commit,
             page_file_threshold_bytes: sizes.threshold_bytes,
             spill_bytes: sizes.spill_bytes,
             draft_window_bytes: sizes.draft_window_bytes,
@@ -132,20 +132,6 @@ impl Machine {
             Differences::Refused
         });
         self.differences.get_or_init(|| differences);
-    }
-
-    /// Gives the log on the disk whole pages. Raft must have stopped.
-    pub(crate) fn leave_whole_pages(&self) -> io::Result<()> {
-        if !format_mark::is_set(&*self.directory, Mark::Differences)? {
-            return Ok(());
-        }
-
-        let (max_bytes, compress) = (self.host.sizes.segment_bytes, self.compresses_snapshots);
-        let (directory, states) = (&*self.directory, self.store.snapshot());
-        let rewrite =
-            || whole_pages::rewrite_log(directory, &self.page_file, &states, max_bytes, compress);
-        let space = &self.host.space;
-        space.store_snapshot(&self.store, self.store.bytes(), &rewrite)
     }
 
     /// Takes the present states, and returns the work of [`dqlite_raft::Host::expand`] on them.
@@ -328,7 +314,7 @@ impl StateMachine for Machine {
         let data_bytes = self.store.bytes();
         let disk_limit_bytes = self.host.space.log_limit(data_bytes);
         let data = if self.store.is_paged(data_bytes) {
-            Data::Paged(data_bytes)
+            Data::Paged
         } else {
             Data::InMemory(data_bytes)
         };

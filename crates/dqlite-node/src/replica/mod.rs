@@ -26,7 +26,6 @@ pub(crate) mod upkeep;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, mpsc};
@@ -54,7 +53,7 @@ use self::records::member_directories::MemberDirectories;
 use self::sizes::Sizes;
 use self::store_host::StoreHost;
 use self::traffic::RaftTraffic;
-use crate::config::{ExtraConfig, NodeConfig};
+use crate::config::NodeConfig;
 use crate::peer::ClusterTopology;
 use crate::peer::affiliation::{Affiliation, Standing};
 use crate::peer::cluster_id::ClusterId;
@@ -81,7 +80,6 @@ const CHANGE_TIMEOUT: Duration = Duration::from_hours(1);
 #[derive(Debug)]
 pub(crate) struct Setup {
     pub(crate) config: NodeConfig,
-    pub(crate) extra: ExtraConfig,
     pub(crate) own: Peer,
     pub(crate) directory: PathBuf,
     /// `None` while a directory is repaired.
@@ -134,7 +132,7 @@ pub(crate) struct Replica {
 impl Replica {
     /// Loads the directory and starts raft. Much data takes time.
     pub(crate) fn start(setup: Setup) -> Result<Self, Error> {
-        let wants_differences = setup.network.is_some() && !setup.extra.whole_pages;
+        let wants_differences = setup.network.is_some() && !setup.config.whole_pages;
         let (mut replica, config, environment) = Self::assemble(setup)?;
         replica
             .raft
@@ -149,15 +147,9 @@ impl Replica {
         Ok(replica)
     }
 
-    /// Call this after raft has stopped; see [`crate::storage::whole_pages`].
-    pub(crate) fn leave_whole_pages(&self) -> io::Result<()> {
-        self.machine.leave_whole_pages()
-    }
-
     fn assemble(setup: Setup) -> Result<(Self, dqlite_raft::Config, Environment), Error> {
         let Setup {
             config,
-            extra,
             own,
             directory,
             network,
@@ -166,7 +158,7 @@ impl Replica {
         let affiliation = Arc::new(Affiliation::new(cluster_id_file::read(&directory, own.id)));
         let memory = Arc::new(memory_limit::budget(&config));
         memory_limit::limit_heaps(&memory);
-        let sizes = Sizes::new(&config, &extra, memory.limit());
+        let sizes = Sizes::new(&config, memory.limit());
         let files = Arc::new(SystemDirectory::at(&directory)?);
         let machine = Machine::new(&config, sizes, raft.clone(), Arc::clone(&memory), files);
         let machine = Arc::new(machine);
@@ -214,8 +206,8 @@ impl Replica {
     }
 
     /// Divides the memory again, after a change of its limit.
-    pub(crate) fn follow_memory_limit(&self, config: &NodeConfig, extra: &ExtraConfig) {
-        let sizes = Sizes::new(config, extra, self.memory.limit());
+    pub(crate) fn follow_memory_limit(&self, config: &NodeConfig) {
+        let sizes = Sizes::new(config, self.memory.limit());
         self.machine.resize(sizes);
     }
 
@@ -381,7 +373,6 @@ pub(crate) fn raft_config(
         directory,
         heartbeat: times.heartbeat,
         election_timeout: times.election,
-        block_bytes: config.block_size_bytes.map(|bytes| bytes as usize),
         compress_snapshots: machine::compresses_snapshots(config),
         segment_bytes: dqlite_log::SEGMENT_BYTES,
         message_bytes: dqlite_raft::PART_BYTES,

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use dqlite_raft::Compaction;
 
-use crate::config::{ExtraConfig, NodeConfig, TrailingStrategy};
+use crate::config::NodeConfig;
 
 const MIB: u64 = 1 << 20;
 pub(crate) const DEFAULT_THRESHOLD_BYTES: u64 = 128 * MIB;
@@ -47,11 +47,11 @@ const MAX_SPILL_BYTES: u64 = 16 * MIB;
 const MAX_DRAFT_WINDOW_BYTES: u64 = 8 * MIB;
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Where the databases are, and their size.
+/// Where the databases are, and their size in memory.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Data {
     InMemory(u64),
-    Paged(u64),
+    Paged,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -80,11 +80,12 @@ pub(crate) struct Sizes {
     keep_entries: u32,
     pause_bytes: u64,
     pause_backlog_bytes: u64,
-    strategy: TrailingStrategy,
+    /// Only the simulation turns this off. Writers then keep the lock as they do under a backlog.
+    pub(crate) group_commit: bool,
 }
 
 impl Sizes {
-    pub(crate) fn new(config: &NodeConfig, extra: &ExtraConfig, memory_limit: Option<u64>) -> Self {
+    pub(crate) fn new(config: &NodeConfig, memory_limit: Option<u64>) -> Self {
         let data_bytes = memory_limit.map(|limit| limit / DATA_PARTS);
         let default_threshold = data_bytes.unwrap_or(u64::MAX).min(DEFAULT_THRESHOLD_BYTES);
         let log_bytes = (memory_limit.unwrap_or(u64::MAX) / LOG_PARTS).max(MIB);
@@ -98,8 +99,10 @@ impl Sizes {
             segment_bytes: dqlite_log::SEGMENT_BYTES,
             disk_reserve_bytes: LOG_RESERVE_BYTES + 4 * pause_bytes,
             snapshot_timeout: SNAPSHOT_TIMEOUT,
-            threshold_bytes: extra.page_file_threshold_bytes.unwrap_or(default_threshold),
-            cache_bytes: (extra.page_cache_bytes.or(data_bytes)).unwrap_or(UNLIMITED_CACHE_BYTES),
+            threshold_bytes: config
+                .page_file_threshold_bytes
+                .unwrap_or(default_threshold),
+            cache_bytes: (config.page_cache_bytes.or(data_bytes)).unwrap_or(UNLIMITED_CACHE_BYTES),
             log_bytes: log_bytes.min(MAX_LOG_BYTES),
             small_data_log_bytes: pause_bytes.max(log_bytes.min(MAX_LOG_BYTES)),
             changed_bytes: (log_bytes / 2).clamp(log_bytes.min(MAX_LOG_BYTES), MAX_CHANGED_BYTES),
@@ -107,7 +110,7 @@ impl Sizes {
             keep_entries: config.snapshot_trailing.min(max_entries.saturating_mul(2)),
             pause_bytes,
             pause_backlog_bytes: (log_bytes / 2).min(MAX_CHANGED_BYTES),
-            strategy: config.snapshot_trailing_strategy,
+            group_commit: true,
         }
     }
 
@@ -115,20 +118,14 @@ impl Sizes {
     pub(super) fn compaction(self, data: Data, disk_limit_bytes: u64) -> Compaction {
         let log_bytes = match data {
             Data::InMemory(_) => self.small_data_log_bytes,
-            Data::Paged(_) => self.log_bytes,
+            Data::Paged => self.log_bytes,
         };
         let max_log_bytes = log_bytes.min(disk_limit_bytes);
 
         // In memory, a changed page replaces the old one, and takes no more.
         let (after_bytes, after_backlog_bytes) = match data {
             Data::InMemory(bytes) => (bytes.max(MIN_LOG_BYTES), u64::MAX),
-            Data::Paged(_) => (u64::MAX, self.changed_bytes),
-        };
-
-        let (Data::InMemory(data_bytes) | Data::Paged(data_bytes)) = data;
-        let keep_bytes = match self.strategy {
-            TrailingStrategy::Dynamic => self.log_bytes.min(data_bytes),
-            TrailingStrategy::Static => self.log_bytes,
+            Data::Paged => (u64::MAX, self.changed_bytes),
         };
 
         Compaction {
@@ -137,7 +134,7 @@ impl Sizes {
             after_backlog_bytes: after_backlog_bytes.min(disk_limit_bytes),
             after_pages: MAX_REPLAYED_PAGES,
             keep_entries: self.keep_entries,
-            keep_bytes,
+            keep_bytes: self.log_bytes,
             // The surplus is for the entry that makes the snapshot due.
             fallback_bytes: max_log_bytes + self.log_bytes.min(max_log_bytes),
             pause_bytes: self.pause_bytes,
@@ -188,18 +185,15 @@ mod tests {
     #[test]
     fn sizes_follow_the_memory_limit_up_to_their_maximum() {
         let options = Options::new();
-        let (config, extra) = (
-            NodeConfig::read_checked(&options),
-            ExtraConfig::read_checked(&options),
-        );
+        let config = NodeConfig::read_checked(&options);
         for (limit, expected) in [
             (Some(96), [24, 24, 6, 3]),
             (Some(768), [128, 192, 32, 24]),
             (Some(16_384), [128, 4096, 32, 64]),
             (None, [128, 1024, 32, 64]),
         ] {
-            let sizes = Sizes::new(&config, &extra, limit.map(|it| it * MIB));
-            let log = sizes.compaction(Data::Paged(MIB), u64::MAX);
+            let sizes = Sizes::new(&config, limit.map(|it| it * MIB));
+            let log = sizes.compaction(Data::Paged, u64::MAX);
             let found = [
                 sizes.threshold_bytes,
                 sizes.cache_bytes,
@@ -207,12 +201,6 @@ mod tests {
                 log.pause_bytes,
             ];
             assert_eq!(found, expected.map(|it| it * MIB));
-            let dynamic = Sizes {
-                strategy: TrailingStrategy::Dynamic,
-                ..sizes
-            };
-            let log = dynamic.compaction(Data::Paged(MIB), u64::MAX);
-            assert_eq!(log.keep_bytes, MIB);
         }
     }
 
@@ -221,7 +209,7 @@ mod tests {
         let options = Options::new();
         let config = NodeConfig::read_checked(&options);
         let limits = |memory: u64, data| {
-            let sizes = Sizes::new(&config, &ExtraConfig::read_checked(&options), Some(memory));
+            let sizes = Sizes::new(&config, Some(memory));
             let log = sizes.compaction(data, 1000 * MIB);
             (log.after_bytes / MIB, log.after_backlog_bytes / MIB)
         };
@@ -230,7 +218,7 @@ mod tests {
         assert_eq!(limits(8192 * MIB, Data::InMemory(20 * MIB)), (20, 1000));
         assert_eq!(limits(8192 * MIB, Data::InMemory(100 * MIB)), (64, 1000));
         assert_eq!(limits(1024 * MIB, Data::InMemory(100 * MIB)), (32, 1000));
-        assert_eq!(limits(8192 * MIB, Data::Paged(900 * MIB)), (32, 128));
-        assert_eq!(limits(96 * MIB, Data::Paged(900 * MIB)), (6, 6));
+        assert_eq!(limits(8192 * MIB, Data::Paged), (32, 128));
+        assert_eq!(limits(96 * MIB, Data::Paged), (6, 6));
     }
 }

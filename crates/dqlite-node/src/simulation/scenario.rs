@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
-use dqlite_control::Options;
 use dqlite_store::PAGE_BYTES;
 use fastrand::Rng;
 use serde_json::json;
 
-use crate::config::{ExtraConfig, NodeConfig};
+use crate::config::NodeConfig;
 use crate::replica::sizes::Sizes;
 
 /// The most members of a cluster.
@@ -132,6 +131,7 @@ pub(super) enum Load {
     ForPermits,
 }
 
+#[expect(clippy::struct_excessive_bools, reason = "each is drawn on its own")]
 pub(super) struct Scenario {
     /// The size of the cluster at the beginning.
     pub(super) members: usize,
@@ -152,6 +152,7 @@ pub(super) struct Scenario {
     pub(super) spill_pages: Option<u64>,
     /// The client of the large database waits for room on the disks. Otherwise it is refused.
     pub(super) waits_for_room: bool,
+    group_commit: bool,
     pub(super) has_applications: bool,
     pub(super) versions: Versions,
     /// Which processes know read permits. `Mixed` draws that for each process.
@@ -167,10 +168,10 @@ pub(super) struct Scenario {
 impl Scenario {
     pub(super) fn draw(random: &mut Rng, has_applications: bool, versions: Versions) -> Self {
         let threshold = pick(random, &[3, 12, 1024]);
+        let group_commit = random.u8(..4) > 0;
         let options = json!({
             "address": "simulated:1",
             "data_dir": "/simulated",
-            "group_commit": random.u8(..4) > 0,
             "snapshot_compression": random.bool(),
             "snapshot_threshold": threshold,
             "snapshot_trailing": threshold + 1,
@@ -191,6 +192,7 @@ impl Scenario {
             log_bytes: None,
             spill_pages: None,
             waits_for_room: false,
+            group_commit,
             has_applications,
             versions,
             permit_versions: Versions::Older,
@@ -223,10 +225,13 @@ impl Scenario {
 
     /// The sizes of a process with the smallest cache.
     pub(super) fn sizes(&self, threshold_bytes: u64) -> Sizes {
-        let mut extra = ExtraConfig::read_checked(&Options::new());
-        (extra.page_file_threshold_bytes, extra.page_cache_bytes) =
-            (Some(threshold_bytes), Some(0));
-        let mut sizes = Sizes::new(&self.config, &extra, None).pausing_after(self.pause_bytes);
+        let config = NodeConfig {
+            page_file_threshold_bytes: Some(threshold_bytes),
+            page_cache_bytes: Some(0),
+            ..self.config.clone()
+        };
+        let mut sizes = Sizes::new(&config, None).pausing_after(self.pause_bytes);
+        sizes.group_commit = self.group_commit;
         if let Some(bytes) = self.log_bytes {
             sizes = sizes.with_log_of(bytes);
         }
