@@ -1,7 +1,7 @@
 //! Reads a directory without locking or changing it, and explains what it finds.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, chown};
 use std::path::{Path, PathBuf};
@@ -11,8 +11,6 @@ use dqlite_client::internal::whole_file::{self, Limit};
 use dqlite_client::node_store::parse_yaml;
 use dqlite_log::{Damage, Directory, EntryKind, Loaded, SystemDirectory, names, snapshot};
 use dqlite_store::CheckPosition;
-use nix::errno::Errno;
-use nix::fcntl::{Flock, FlockArg};
 use nix::sys::statvfs::statvfs;
 
 use crate::config::address::canonical;
@@ -360,22 +358,22 @@ pub(crate) fn holder(path: &Path) -> io::Result<Option<String>> {
 }
 
 /// Locks the files of a stopped directory, or returns the process that uses it.
-pub(crate) fn lock_directory(path: &Path) -> io::Result<Result<Vec<Flock<File>>, String>> {
+pub(crate) fn lock_directory(path: &Path) -> io::Result<Result<Vec<File>, String>> {
     let mut locks = Vec::new();
     for name in ["node.lock", "dqlite-lock"] {
-        let file = match File::open(path.join(name)) {
+        let mut file = match File::open(path.join(name)) {
             Ok(file) => file,
             Err(reason) if reason.kind() == io::ErrorKind::NotFound => continue,
             Err(reason) => return Err(reason),
         };
-        match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
-            Ok(lock) => locks.push(lock),
-            Err((mut file, Errno::EWOULDBLOCK)) => {
+        match file.try_lock() {
+            Ok(()) => locks.push(file),
+            Err(TryLockError::WouldBlock) => {
                 let holder = LockHolder::read(&mut file).map(LockHolder::describe);
                 let unknown = "the node of another program".to_owned();
                 return Ok(Err(holder.unwrap_or(unknown)));
             }
-            Err((_, errno)) => return Err(errno.into()),
+            Err(TryLockError::Error(reason)) => return Err(reason),
         }
     }
     Ok(Ok(locks))

@@ -1,13 +1,13 @@
 //! Ensures that only one node process uses a directory.
+//!
+//! On Linux, [`File::try_lock`] is `flock(2)`, as is the lock of upstream. It lasts until the last
+//! copy of its descriptor is closed, so a forked child cannot release the lock of its parent.
 
-use std::fs::{File, OpenOptions};
+use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Read as _, Seek as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
-
-use nix::errno::Errno;
-use nix::fcntl::{Flock, FlockArg};
 
 use crate::error::HostError;
 use crate::time::unix_ms;
@@ -23,9 +23,9 @@ const RETRY: Duration = Duration::from_millis(20);
 /// the process ends.
 #[derive(Debug)]
 pub(crate) struct NodeLock {
-    file: Flock<File>,
+    file: File,
     holder: LockHolder,
-    _of_libdqlite: Flock<File>,
+    _of_libdqlite: File,
 }
 
 /// The content of the lock file, for error messages.
@@ -46,9 +46,9 @@ impl NodeLock {
         let fail = |reason: io::Error| HostError::data_dir(&path, &reason);
         let begun = Instant::now();
         loop {
-            let file = open(&path).map_err(fail)?;
-            match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
-                Ok(file) => {
+            let mut file = open(&path).map_err(fail)?;
+            match file.try_lock() {
+                Ok(()) => {
                     let holder = LockHolder {
                         pid: std::process::id(),
                         started: unix_ms(),
@@ -63,7 +63,7 @@ impl NodeLock {
                     lock.say(&lock.holder).map_err(fail)?;
                     return Ok(lock);
                 }
-                Err((mut file, Errno::EWOULDBLOCK)) => {
+                Err(TryLockError::WouldBlock) => {
                     let holder = LockHolder::read(&mut file);
                     let draining = holder.as_ref().is_some_and(|holder| holder.draining);
                     let wait = if draining { DRAINING_WAIT } else { LIVE_WAIT };
@@ -77,22 +77,22 @@ impl NodeLock {
                     }
                     std::thread::sleep(RETRY);
                 }
-                Err((_, errno)) => return Err(fail(errno.into())),
+                Err(TryLockError::Error(reason)) => return Err(fail(reason)),
             }
         }
     }
 
     /// Takes the lock that upstream nodes use, such as those of go-dqlite applications.
-    fn exclude_others(directory: &Path) -> Result<Flock<File>, HostError> {
+    fn exclude_others(directory: &Path) -> Result<File, HostError> {
         let path = directory.join("dqlite-lock");
         let file = open(&path).map_err(|reason| HostError::data_dir(&path, &reason))?;
-        match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
-            Ok(lock) => Ok(lock),
-            Err((_, Errno::EWOULDBLOCK)) => Err(HostError::Locked {
+        match file.try_lock() {
+            Ok(()) => Ok(file),
+            Err(TryLockError::WouldBlock) => Err(HostError::Locked {
                 path: directory.to_owned(),
                 by: "the node of another program".to_owned(),
             }),
-            Err((_, errno)) => Err(HostError::data_dir(&path, &errno.into())),
+            Err(TryLockError::Error(reason)) => Err(HostError::data_dir(&path, &reason)),
         }
     }
 
@@ -106,7 +106,7 @@ impl NodeLock {
     }
 
     fn say(&self, holder: &LockHolder) -> io::Result<()> {
-        let mut file: &File = &self.file;
+        let mut file = &self.file;
         let text = serde_json::to_vec(holder)?;
         file.set_len(0)?;
         file.rewind()?;
