@@ -37,7 +37,6 @@ def load(run, url, tmp_path):
         ("a.csv", "v\n0.30000000000000004\n1e-07\n9\n", [(0.1 + 0.2,), (1e-7,), (9.0,)], ""),
         ("a.csv", "v\n9007199254740993\n0.5\n", [(2**53 + 1,), (0.5,)], ""),
         ("a.csv", 'v,w\n"1,234.5",1\n', [(1234.5, 1)], "thousands separators: line 2"),
-        ("a.csv", "v,w\nTea,£5\n".encode("cp1252"), [("Tea", "£5")], 'as in "£5"'),
         ("a.csv", 'v,w\n"Weird Al" Y,1\n', [('"Weird Al" Y', 1)], ""),
         ("a.csv", "v,w\n1,2\n,\n", [(1, 2)], "1 row without values left out"),
         ("a.csv", "\ufeffv,w\r\n1,2\r\n,\r\n", [(1, 2)], "1 row without values left out"),
@@ -52,7 +51,7 @@ def load(run, url, tmp_path):
         ("a.jsonl", '{"v": 18446744073709551617}', [("18446744073709551617",)], "line 1"),
         ("a.jsonl", '{"v": [1, 1e400, "a b"]}', [('[1,1e400,"a b"]',)], ""),
         ("a.json", '[{"v": "}"},\n {\n"v": "ü"}]'.encode("utf-16"), [("}",), ("ü",)], ""),
-        ("a.sql", "CREATE TABLE t AS SELECT 'ü';".encode("utf-16-le"), [("ü",)], ""),
+        ("a.sql", "CREATE TABLE t AS SELECT 'ü';".encode("utf-16"), [("ü",)], ""),
     ],
     ids=lambda value: value if isinstance(value, str) and value.startswith("a.") else "",
 )
@@ -69,12 +68,28 @@ def test_values_arrive_as_they_are_meant(load, sql, name, content, rows, message
         ("a.jsonl", '{"v": 1}\n{"v": 1, "v": 2}', 'line 2: the key "v" appears twice'),
         ("a.json", '[{"v": 1},\n{"v": 2}', "line 2: the array has no end"),
         ("a.csv", 'v,w\n1,"open\n2,"b"\n', "line 2: the quote"),
+        ("a.csv", b"v\r\na\r\n\xa35\r\n", "line 3: the text is not UTF-8"),
+        ("a.jsonl", b'{"v": 1}\n{"v": "\xa35"}', "line 2: the text is not UTF-8"),
+        ("a.sql", b"CREATE TABLE t (v);\n-- \xa35", "such as --encoding windows-1252"),
+        ("a.csv", "имя\nАда\n".encode("utf-16-le"), "--encoding utf-16le"),
+        ("a.csv", "v\n1\n".encode("utf-16-be"), "utf-16be"),
+        ("a.csv", "v\n1\n".encode("utf-32"), "UTF-32"),
     ],
 )
 def test_files_that_would_lose_values_are_refused(load, sql, name, content, message):
     done = load(name, content)
     assert (done.returncode, sql("SELECT * FROM sqlite_master")) == (2, [])
     assert message in done.stderr
+
+
+@pytest.mark.parametrize(
+    ("written", "named"),
+    [("cp1252", "windows-1252"), ("utf-16-be", "utf-16be"), ("utf-8-sig", "windows-1252")],
+)
+def test_encoding_is_that_of_the_mark_or_else_the_named_one(load, sql, written, named):
+    done = load("a.csv", "v,w\nTea,£5\n".encode(written), "--encoding", named)
+    assert done.returncode == 0, done.stderr
+    assert sql("SELECT v, w FROM t") == [("Tea", "£5")]
 
 
 def test_quote_that_joins_rows_needs_a_decision(load, sql):

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::io::{self, Read as _};
 use std::mem;
 
-use encoding_rs::{Encoding, UTF_8};
+use encoding_rs::Encoding;
 
 use super::decode::{self, TextReader};
 use super::dialect::Dialect;
@@ -53,10 +53,7 @@ impl<'a> CsvFile<'a> {
         existing: &[TargetColumn],
         progress: &mut Progress,
     ) -> Result<Self> {
-        let encoding = match &options.encoding {
-            Some(name) => decode::named(name)?,
-            None => decode::detect(input)?,
-        };
+        let encoding = decode::encoding_of(input, options.encoding.as_deref())?;
         let mut sample = Vec::new();
         TextReader::open(input, encoding)?
             .take(SAMPLE_BYTES as u64)
@@ -64,9 +61,6 @@ impl<'a> CsvFile<'a> {
             .map_err(decode::read_failure)?;
         let sample = String::from_utf8_lossy(&sample);
         let dialect = Dialect::find(&sample, format, options, existing)?;
-        if encoding != UTF_8 {
-            progress.note(&decode::describe(input, encoding, &sample));
-        }
         for note in dialect.notes() {
             progress.note(&note);
         }

@@ -68,7 +68,7 @@ pub(crate) struct TextOptions {
     /// The field separator. By default it is detected.
     #[arg(long, value_name = "CHARACTER")]
     pub(super) separator: Option<char>,
-    /// The encoding of the file, such as windows-1252 or utf-16le.
+    /// The encoding of a file without a byte order mark, such as windows-1252; UTF-8 by default.
     #[arg(long, value_name = "NAME")]
     pub(super) encoding: Option<String>,
     /// The decimal separator, for files that do not show it.
@@ -113,7 +113,7 @@ impl TextOptions {
             return Ok(format);
         }
         let extension = input.name.extension().unwrap_or_default();
-        let (start, ..) = decode::unicode(&input.start).decode(&input.start);
+        let start = decode::start_of(input, self.encoding.as_deref())?;
         let start = start.trim_start().to_uppercase();
         Ok(match extension.to_string_lossy().to_lowercase().as_str() {
             "csv" | "txt" => FileFormat::Csv,

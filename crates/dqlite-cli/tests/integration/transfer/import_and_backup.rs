@@ -317,7 +317,17 @@ fn text_files_are_imported_and_exported() {
     write_text_files(here);
 
     assert_eq!(
-        success(&["import", "german.csv", &app, "--table", "t"], here)["rows"],
+        success(
+            &[
+                "import",
+                "german.csv",
+                &app,
+                "--table",
+                "t",
+                "--encoding=cp1252"
+            ],
+            here
+        )["rows"],
         2
     );
     let query = |sql: &str| {
@@ -349,7 +359,17 @@ fn bad_rows_stop_an_import_or_are_left_out() {
     let cluster = Cluster::start(EXECUTABLE.as_ref(), 1).unwrap();
     let app = target(&cluster, "app");
     write_text_files(here);
-    success(&["import", "german.csv", &app, "--table", "t"], here);
+    success(
+        &[
+            "import",
+            "german.csv",
+            &app,
+            "--table",
+            "t",
+            "--encoding=cp1252",
+        ],
+        here,
+    );
     let query = |sql: &str| {
         success(&["export", &app, "--force", "-o", "check.db"], here);
         sqlite_reader::query(&here.join("check.db"), sql).unwrap()
