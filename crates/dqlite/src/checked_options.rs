@@ -14,10 +14,19 @@ use dqlite_control::options::{
     SupervisorOptions, ValueType, all, apply_units, check, is_given,
 };
 use dqlite_control::{App, Options, address};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
 use crate::executable::{self, Launch};
 use crate::node_error::{NodeError, no_executable};
+
+/// The characters that are escaped in a value of a URL.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~')
+    .remove(b'/');
 
 /// The checked options of a node.
 #[derive(Clone, Debug)]
@@ -270,7 +279,7 @@ impl CheckedOptions {
             .filter_map(|(name, text)| Some((name, text.as_deref()?.into())));
         let parameters: Vec<String> = files
             .chain(texts)
-            .map(|(name, value)| format!("{name}={}", percent_encode(&value)))
+            .map(|(name, value)| format!("{name}={}", utf8_percent_encode(&value, ESCAPED)))
             .collect();
         if parameters.is_empty() {
             return format!("dqlite://{}", node.address);
@@ -323,21 +332,6 @@ pub(crate) fn stored_field(data_dir: &Path, name: &str) -> Option<String> {
     let rest = (text.lines()).find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
     let value = rest.split_whitespace().next()?;
     Some(value.trim_matches(['"', '\'']).to_owned())
-}
-
-/// Encodes a value of a URL.
-fn percent_encode(value: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~/".contains(&byte);
-    value
-        .bytes()
-        .map(|byte| {
-            if is_plain(byte) {
-                char::from(byte).to_string()
-            } else {
-                format!("%{byte:02X}")
-            }
-        })
-        .collect()
 }
 
 /// Makes a path absolute, so that it stays valid when the application changes its directory.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 #[cfg(feature = "tls")]
 use dqlite_tls::internal::{Options, SecretOptions};
+use percent_encoding::percent_decode_str;
 
 use super::Config;
 use crate::address::Address;
@@ -209,30 +210,18 @@ fn absolute(path: &str) -> Result<String, String> {
 
 /// Decodes percent-encoding.
 fn decode(text: &str) -> Result<String, String> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let [byte, after @ ..] = rest {
-        rest = after;
-        if *byte != b'%' {
-            bytes.push(*byte);
-            continue;
+    // The library would keep a wrong escape as it is.
+    for after in text.split('%').skip(1) {
+        match after.as_bytes() {
+            [high, low, ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() => {}
+            _ => return Err("a wrong % escape".to_owned()),
         }
-
-        let digit = |byte: &u8| {
-            char::from(*byte)
-                .to_digit(16)
-                .and_then(|d| u8::try_from(d).ok())
-        };
-        let [high, low, after @ ..] = rest else {
-            return Err("an incomplete % escape".to_owned());
-        };
-        let (Some(high), Some(low)) = (digit(high), digit(low)) else {
-            return Err("a wrong % escape".to_owned());
-        };
-        bytes.push(high << 4 | low);
-        rest = after;
     }
-    String::from_utf8(bytes).map_err(|_| "text that is not UTF-8".to_owned())
+
+    match percent_decode_str(text).decode_utf8() {
+        Ok(decoded) => Ok(decoded.into_owned()),
+        Err(_) => Err("text that is not UTF-8".to_owned()),
+    }
 }
 
 /// Parses the duration of a URL parameter, or of the variable that gives its default.

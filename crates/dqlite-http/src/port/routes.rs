@@ -259,14 +259,14 @@ fn unknown_encoding(headers: &HeaderMap) -> Option<Refusal> {
 
 /// Decodes a part of a URL. Returns `None` for a wrong escape, and for bytes that are not UTF-8.
 pub fn percent_decode(text: &str) -> Option<String> {
-    let (mut decoded, mut bytes) = (Vec::new(), text.bytes());
-    while let Some(byte) = bytes.next() {
-        if byte == b'%' {
-            let mut digit = || char::from(bytes.next()?).to_digit(16);
-            decoded.push(u8::try_from(digit()? * 16 + digit()?).ok()?);
-        } else {
-            decoded.push(byte);
+    // The library would keep a wrong escape as it is.
+    for after in text.split('%').skip(1) {
+        let digits = after.as_bytes().get(..2)?;
+        if !digits.iter().all(u8::is_ascii_hexdigit) {
+            return None;
         }
     }
-    String::from_utf8(decoded).ok()
+
+    let decoded = percent_encoding::percent_decode_str(text).decode_utf8();
+    Some(decoded.ok()?.into_owned())
 }
