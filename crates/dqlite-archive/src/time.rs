@@ -3,9 +3,10 @@
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use time::OffsetDateTime;
-use time::format_description::well_known::{Rfc2822, Rfc3339};
-use time::macros::format_description;
+use jiff::Timestamp;
+use jiff::fmt::rfc2822;
+
+const ACCESS_LOG: &str = "%d/%b/%Y:%H:%M:%S %z";
 
 /// Milliseconds since 1970. Its text is RFC 3339, in UTC.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,15 +29,11 @@ impl Time {
                 since.saturating_add(Duration::from_micros(1)),
             )));
         }
-        let access_log = format_description!(
-            "[day]/[month repr:short]/[year]:[hour]:[minute]:[second] \
-             [offset_hour sign:mandatory][offset_minute]"
-        );
-        let time = OffsetDateTime::parse(&as_rfc_3339(text), &Rfc3339)
-            .or_else(|_| OffsetDateTime::parse(text, &Rfc2822))
-            .or_else(|_| OffsetDateTime::parse(text, access_log));
-        let ms = time.ok()?.unix_timestamp_nanos() / 1_000_000;
-        ms.try_into().ok().map(Self)
+
+        let time = iso_8601(text)
+            .or_else(|| rfc_2822(text))
+            .or_else(|| Timestamp::strptime(ACCESS_LOG, text).ok())?;
+        time.as_millisecond().try_into().ok().map(Self)
     }
 
     /// The time that is this much earlier.
@@ -57,39 +54,30 @@ impl Time {
 
 impl fmt::Display for Time {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let format = format_description!(
-            "[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:3]Z"
-        );
-        let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(self.0) * 1_000_000);
-        match time.ok().and_then(|time| time.format(format).ok()) {
-            Some(text) => f.write_str(&text),
-            None => write!(f, "{} ms after 1970", self.0),
+        match Timestamp::from_nanosecond(i128::from(self.0) * 1_000_000) {
+            Ok(time) => write!(f, "{time:.3}"),
+            Err(_) => write!(f, "{} ms after 1970", self.0),
         }
     }
 }
 
-/// Completes a date, a time and a zone as logs and people write them. Other names of zones than
-/// UTC and GMT stay invalid, because many are ambiguous.
-fn as_rfc_3339(text: &str) -> String {
-    let (date, rest) = text.split_once([' ', 'T', 't']).unwrap_or_default();
-    let is_of_clock = |it: char| it.is_ascii_digit() || ":.,".contains(it);
-    let zone = rest.trim_start_matches(is_of_clock);
-    let clock = rest[..rest.len() - zone.len()].replace(',', ".");
-    let seconds = if clock.len() == "00:00".len() {
-        ":00"
-    } else {
-        ""
-    };
-    let zone = match zone.split_whitespace().collect::<Vec<_>>()[..] {
-        ["UTC" | "GMT" | "Z" | "z"] | ["+0000", "UTC"] => "Z".to_owned(),
-        [offset] if offset.starts_with(['+', '-']) => match offset.split_at_checked("+00".len()) {
-            Some((hours, "")) => format!("{hours}:00"),
-            Some((hours, minutes)) => format!("{hours}:{}", minutes.trim_start_matches(':')),
-            None => String::new(),
-        },
-        _ => String::new(),
-    };
-    format!("{date}T{clock}{seconds}{zone}")
+/// Logs and people put a space before the zone, and write UTC or GMT for Z. Other names of zones
+/// stay invalid, because many are ambiguous.
+fn iso_8601(text: &str) -> Option<Timestamp> {
+    let (date, rest) = text.split_once([' ', 'T', 't'])?;
+    let mut clock: String = rest.split_whitespace().collect();
+    for name in ["+0000UTC", "UTC", "GMT"] {
+        clock = clock.replace(name, "Z");
+    }
+    format!("{date}T{clock}").parse().ok()
+}
+
+fn rfc_2822(text: &str) -> Option<Timestamp> {
+    // The standard takes a name that it does not know, such as CET, for UTC.
+    if !text.contains(['+', '-']) && !text.ends_with(" GMT") {
+        return None;
+    }
+    rfc2822::DateTimeParser::new().parse_timestamp(text).ok()
 }
 
 fn milliseconds(duration: Duration) -> u64 {
@@ -111,6 +99,7 @@ mod tests {
             "2026-03-01 09:30:00 -05:00",
             "2026-03-01 14:30:00 +0000 UTC",
             "Sun, 01 Mar 2026 15:30:00 +0100",
+            "Sun, 01 Mar 2026 14:30:00 GMT",
             "01/Mar/2026:07:30:00 -0700",
             "@1772375400",
         ] {
@@ -130,6 +119,8 @@ mod tests {
         for zone in ["", " CET", " UTC+1", "+1", "+0é"] {
             assert_eq!(read(&format!("2026-03-01 14:30:00{zone}")), None, "{zone}");
         }
+        assert_eq!(read("Sun, 01 Mar 2026 15:30:00 CET"), None);
+        assert_eq!(read("Sun, 01 Mar 2026 15:30:00 GMT+1"), None);
         assert_eq!(
             [read("2026-03-01"), read("@-1"), read("@nan")],
             [None, None, None]

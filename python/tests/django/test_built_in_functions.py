@@ -74,6 +74,14 @@ def test_results_equal_those_of_django(conn: dqlite.Connection) -> None:
             assert list(map(tuple, conn.fetch(query, values))) == expected, call
 
 
+@pytest.mark.parametrize("zone", ["America/New_York", "America/Sao_Paulo", "Pacific/Easter"])
+def test_last_day_of_the_calendar_has_its_time_zone(conn: dqlite.Connection, zone: str) -> None:
+    query = "SELECT django_datetime_trunc('second', '9999-12-31 23:59:59', ?, 'UTC')"
+    with contextlib.closing(sqlite3.connect(":memory:")) as local:
+        _functions.register(local)
+        assert (conn.fetchval(query, zone),) == local.execute(query, [zone]).fetchone()
+
+
 @pytest.mark.parametrize("value", ["", "2024-02-30", "2024-01-01 25:00", "é", 5, b"2024-01-01"])
 def test_what_is_no_date_gives_null(conn: dqlite.Connection, value: object) -> None:
     assert conn.fetchval("SELECT django_date_extract('year', ?)", value) is None

@@ -2,7 +2,8 @@
 
 use std::str::FromStr;
 
-use tz::UtcDateTime;
+use jiff::SignedDuration;
+use jiff::civil::{Date, DateTime, datetime};
 
 /// In microseconds.
 pub(super) const SECOND: i64 = 1_000_000;
@@ -10,14 +11,18 @@ const MINUTE: i64 = 60 * SECOND;
 const HOUR: i64 = 60 * MINUTE;
 pub(super) const DAY: i64 = 24 * HOUR;
 
+const EPOCH: DateTime = datetime(1970, 1, 1, 0, 0, 0, 0);
+
 /// A date and time in the years 1 to 9999, to the microsecond.
 #[derive(Clone, Copy)]
-pub(super) struct Moment(UtcDateTime);
+pub(super) struct Moment(DateTime);
 
 impl Moment {
     /// The moment this many microseconds after the start of 1970.
     pub(super) fn new(microseconds: i64) -> Option<Self> {
-        let moment = UtcDateTime::from_total_nanoseconds(i128::from(microseconds) * 1000).ok()?;
+        let moment = EPOCH
+            .checked_add(SignedDuration::from_micros(microseconds))
+            .ok()?;
         (1..=9999).contains(&moment.year()).then_some(Self(moment))
     }
 
@@ -38,24 +43,31 @@ impl Moment {
         let time = text.split(['+', '-', 'Z']).next()?;
         let (time, fraction) = time.split_once('.').unwrap_or((time, ""));
 
-        let mut fields = time.splitn(3, ':').map(number::<u8>);
+        let mut fields = time.splitn(3, ':').map(number::<i64>);
         let (hour, minute) = (fields.next()??, fields.next()??);
         let second = fields.next().unwrap_or(Some(0))?;
         // The fraction is cut or filled to six digits, so `.5` is 500,000 microseconds.
-        let nanoseconds = number::<u32>(&format!("{fraction:0<6.6}"))? * 1000;
+        let fraction = number::<i64>(&format!("{fraction:0<6.6}"))?;
 
-        let moment = UtcDateTime::new(1970, 1, 1, hour, minute, second, nanoseconds);
-        moment.ok().map(Self)
+        // A leap second counts as the first one of the next minute.
+        if hour >= 24 || minute >= 60 || second > 60 {
+            return None;
+        }
+        Self::new(hour * HOUR + minute * MINUTE + second * SECOND + fraction)
     }
 
-    fn of_date(year: i32, month: u8, day: u8) -> Option<Self> {
-        let midnight = UtcDateTime::new(year, month, day, 0, 0, 0, 0).ok()?;
-        Self::new(midnight.unix_time().checked_mul(SECOND)?)
+    fn of_date(year: i16, month: i8, day: i8) -> Option<Self> {
+        let date = Date::new(year, month, day).ok()?;
+        (year >= 1).then(|| Self(date.at(0, 0, 0, 0)))
     }
 
-    /// Since the start of 1970.
-    pub(super) const fn seconds(self) -> i64 {
-        self.0.unix_time()
+    /// Since the start of 1970, rounded down.
+    pub(super) fn seconds(self) -> i64 {
+        let whole = self
+            .0
+            .date()
+            .at(self.0.hour(), self.0.minute(), self.0.second(), 0);
+        whole.duration_since(EPOCH).as_secs()
     }
 
     /// Since the start of 1970.
@@ -65,16 +77,14 @@ impl Moment {
 
     /// The part with this name of Django's `Extract`; `None` for another name.
     pub(super) fn part(self, name: &str) -> Option<i64> {
-        // A week of ISO 8601 belongs to the year of its Thursday.
-        let thursday = || Self::new(self.monday() + 3 * DAY);
         Some(match name {
             "year" => self.0.year().into(),
-            "iso_year" => thursday()?.0.year().into(),
-            "quarter" => self.0.month().div_ceil(3).into(),
+            "iso_year" => self.0.iso_week_date().year().into(),
+            "quarter" => ((self.0.month() + 2) / 3).into(),
             "month" => self.0.month().into(),
-            "week" => (thursday()?.0.year_day() / 7 + 1).into(),
-            "day" => self.0.month_day().into(),
-            "week_day" => (self.0.week_day() + 1).into(),
+            "week" => self.0.iso_week_date().week().into(),
+            "day" => self.0.day().into(),
+            "week_day" => self.0.weekday().to_sunday_one_offset().into(),
             "iso_week_day" => self.days_since_monday() + 1,
             "hour" => self.0.hour().into(),
             "minute" => self.0.minute().into(),
@@ -89,7 +99,7 @@ impl Moment {
         let (year, month) = (self.0.year(), self.0.month());
         match name {
             "year" => Self::of_date(year, 1, 1),
-            "quarter" => Self::of_date(year, month.div_ceil(3) * 3 - 2, 1),
+            "quarter" => Self::of_date(year, month - (month - 1) % 3, 1),
             "month" => Self::of_date(year, month, 1),
             "week" => Self::new(self.monday()),
             "day" => Self::new(self.rounded_down(DAY)),
@@ -105,7 +115,7 @@ impl Moment {
     }
 
     pub(super) fn date_text(self) -> String {
-        let (year, month, day) = (self.0.year(), self.0.month(), self.0.month_day());
+        let (year, month, day) = (self.0.year(), self.0.month(), self.0.day());
         format!("{year:04}-{month:02}-{day:02}")
     }
 
@@ -118,11 +128,11 @@ impl Moment {
     }
 
     fn fraction(self) -> i64 {
-        (self.0.nanoseconds() / 1000).into()
+        (self.0.subsec_nanosecond() / 1000).into()
     }
 
     fn days_since_monday(self) -> i64 {
-        ((self.0.week_day() + 6) % 7).into()
+        self.0.weekday().to_monday_zero_offset().into()
     }
 
     fn monday(self) -> i64 {

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{PoisonError, RwLock};
 use std::{env, fs};
 
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
 use rusqlite::Result;
-use tz::TimeZone;
 
 use super::super::arguments::invalid;
 use super::calendar::number;
@@ -15,6 +16,8 @@ const DEFAULT_DIRECTORY: &str = "/usr/share/zoneinfo";
 const MAX_NAME_BYTES: usize = 64;
 /// No zone is further from UTC.
 const MAX_OFFSET_SECONDS: i64 = 24 * 3600;
+/// After 400 years, the calendar repeats with its weekdays.
+const CALENDAR_CYCLE_SECONDS: i64 = 146_097 * 24 * 3600;
 
 /// The seconds to add to a local time of the zone `stored`, to get the local time of `wanted`.
 ///
@@ -42,8 +45,16 @@ fn split_offset(name: &str) -> Option<(&str, i64)> {
 }
 
 fn offset(zone: &TimeZone, utc: i64) -> Result<i64> {
-    let found = zone.find_local_time_type(utc).map_err(invalid)?;
-    Ok(found.ut_offset().into())
+    // The timestamps of jiff end on 9999-12-30, and programs write 9999-12-31 for "never".
+    let is_too_late = utc > Timestamp::MAX.as_second();
+    let utc = if is_too_late {
+        utc - CALENDAR_CYCLE_SECONDS
+    } else {
+        utc
+    };
+
+    let time = Timestamp::from_second(utc).map_err(invalid)?;
+    Ok(zone.to_offset(time).seconds().into())
 }
 
 /// As in Python, a time that is repeated or skipped has the offset before the change.
@@ -54,10 +65,10 @@ fn offset_of_local(zone: &TimeZone, local: i64) -> Result<i64> {
 }
 
 /// A zone is read once, so that results do not change while the process runs.
-fn load(name: &str) -> Result<Arc<TimeZone>> {
-    static LOADED: RwLock<BTreeMap<String, Arc<TimeZone>>> = RwLock::new(BTreeMap::new());
+fn load(name: &str) -> Result<TimeZone> {
+    static LOADED: RwLock<BTreeMap<String, TimeZone>> = RwLock::new(BTreeMap::new());
     if let Some(zone) = (LOADED.read().unwrap_or_else(PoisonError::into_inner)).get(name) {
-        return Ok(Arc::clone(zone));
+        return Ok(zone.clone());
     }
 
     let zone = read(name).ok_or_else(|| {
@@ -69,13 +80,13 @@ fn load(name: &str) -> Result<Arc<TimeZone>> {
 
     // Another thread may have read the zone meanwhile, and its copy stays.
     let mut loaded = LOADED.write().unwrap_or_else(PoisonError::into_inner);
-    let zone = loaded.entry(name.to_owned()).or_insert(zone.into());
-    Ok(Arc::clone(zone))
+    let zone = loaded.entry(name.to_owned()).or_insert(zone);
+    Ok(zone.clone())
 }
 
 fn read(name: &str) -> Option<TimeZone> {
     if matches!(name, "" | "UTC") {
-        return Some(TimeZone::utc());
+        return Some(TimeZone::UTC);
     }
 
     // This keeps a client inside the directory, and from `localtime`, which differs between nodes.
@@ -85,5 +96,5 @@ fn read(name: &str) -> Option<TimeZone> {
     }
 
     let directory = env::var_os("TZDIR").map_or_else(|| DEFAULT_DIRECTORY.into(), PathBuf::from);
-    TimeZone::from_tz_data(&fs::read(directory.join(name)).ok()?).ok()
+    TimeZone::tzif(name, &fs::read(directory.join(name)).ok()?).ok()
 }
