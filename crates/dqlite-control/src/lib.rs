@@ -12,6 +12,7 @@
 //! - [`options`]: the table of options, their types and the checks.
 //! - [`ToNode`], [`FromNode`]: the messages, version [`VERSION`].
 //! - [`read`], [`write()`]: one JSON object a line.
+//! - [`status`]: the status document.
 //! - [`exit`]: the exit statuses of the process.
 
 pub mod address;
@@ -22,6 +23,7 @@ mod message_types;
 mod messages;
 pub mod network;
 pub mod options;
+pub mod status;
 
 pub use framing::{Lines, Received, Unreadable, decode, encode, read, write};
 pub use message_types::{

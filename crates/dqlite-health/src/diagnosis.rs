@@ -7,11 +7,11 @@
 use std::collections::BTreeMap;
 
 use dqlite_control::State;
+use dqlite_control::status::Status;
 use dqlite_proto::{NodeInfo, Role};
 
 use super::credentials::{expiry_warnings, revocation_faults, unchecked_revocations};
 use super::member::MemberHealth;
-use super::report::Report;
 use super::survey::{Answer, Silence, SilenceKind, Survey};
 use dqlite_control::address::canonical;
 
@@ -241,7 +241,7 @@ fn too_few_fixed(members: &[MemberHealth<'_>]) -> Option<String> {
     })
 }
 
-fn warnings(members: &[MemberHealth<'_>], texts: fn(&Report) -> &[String]) -> Vec<String> {
+fn warnings(members: &[MemberHealth<'_>], texts: fn(&Status) -> &[String]) -> Vec<String> {
     let mut warnings = Vec::new();
     for member in members {
         for text in member.report().into_iter().flat_map(texts) {
@@ -386,8 +386,8 @@ fn has_searched_in_vain(member: &MemberHealth<'_>) -> bool {
             .report()
             .map_or(member.info.role == Role::Voter, |report| {
                 let node = &report.node;
-                node.state == State::NoLeader.name()
-                    || node.state == State::CatchingUp.name() && node.since_s >= LEADER_SEARCH_S
+                node.is(State::NoLeader)
+                    || node.is(State::CatchingUp) && node.since_s >= LEADER_SEARCH_S
             })
 }
 
@@ -410,7 +410,7 @@ fn divergence(members: &[MemberHealth<'_>]) -> Option<String> {
 
 /// Returns true if the member has no leader because it distrusts its own data or its peers.
 fn stands_apart(member: &MemberHealth<'_>) -> bool {
-    member.report().and_then(Report::refusal).is_some()
+    member.report().is_some_and(|it| it.node.refusal.is_some())
 }
 
 fn is_up(member: &MemberHealth<'_>) -> bool {

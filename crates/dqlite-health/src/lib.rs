@@ -15,7 +15,6 @@
 mod credentials;
 mod diagnosis;
 mod member;
-mod report;
 mod sessions;
 mod survey;
 mod surveyor;
@@ -24,7 +23,6 @@ mod tests;
 
 pub use diagnosis::{Diagnosis, Verdict, diagnose};
 pub use member::{MemberHealth, Problem};
-pub use report::Report;
 pub use sessions::{describe_progress, describe_session, describe_statement};
 pub use survey::{Answer, Silence, SilenceKind, Survey};
 pub use surveyor::Surveyor;

@@ -2,10 +2,11 @@
 
 use std::fmt;
 
+use dqlite_control::State;
+use dqlite_control::status::{Process, Raft, Status};
 use dqlite_proto::{NodeInfo, Role};
 use serde_json::{Map, Value, json};
 
-use super::report::{Memory, Report};
 use super::survey::{Answer, Silence, SilenceKind, Survey};
 
 /// A problem names no more databases than these. The status of the node has the others.
@@ -64,12 +65,12 @@ impl<'s> MemberHealth<'s> {
 
     /// `ok`, or what is wrong with its disk in one word.
     pub fn disk_state(&self) -> Option<&'s str> {
-        self.report()?.disk.as_ref()?.state.as_deref()
+        Some(&self.report()?.disk_health()?.state)
     }
 
     /// The free space on its disk.
     pub fn disk_free_bytes(&self) -> Option<u64> {
-        self.report()?.disk.as_ref()?.free_bytes
+        self.report()?.disk_usage()?.free_bytes
     }
 
     /// Its resident memory.
@@ -93,49 +94,65 @@ impl<'s> MemberHealth<'s> {
 
     /// How long its reads at the level `fresh` have waited for the leader, on average.
     pub fn read_wait_ms(&self) -> Option<f64> {
-        let reads = self.report()?.reads?;
+        let reads = self.report()?.reads.as_ref()?;
         Some(ratio(reads.wait_us, reads.waits)? / 1e3)
     }
 
     /// Whether the member answers fresh reads without asking the leader.
     pub fn has_read_permit(&self) -> Option<bool> {
-        Some(self.report()?.reads?.has_permit)
+        Some(self.report()?.reads.as_ref()?.has_permit)
     }
 
     /// The mean time of the waits of its commits for holders of read permits, while it has led.
     pub fn commit_wait_ms(&self) -> Option<f64> {
-        let reads = self.report()?.reads?;
+        let reads = self.report()?.reads.as_ref()?;
         Some(ratio(reads.commit_wait_us, reads.commit_waits)? / 1e3)
     }
 
     fn reads(&self) -> Option<u64> {
-        let reads = self.report()?.reads?;
+        let reads = self.report()?.reads.as_ref()?;
         let on_any_node = reads.local.saturating_add(reads.fresh);
         Some(reads.leader.saturating_add(on_any_node))
     }
 
     /// The version of its executable.
     pub fn version(&self) -> Option<&'s str> {
-        self.report()?.node.version.as_deref()
+        Some(&self.report()?.node.version)
     }
 
     /// The id that tells builds of one version apart.
     pub fn build(&self) -> Option<&'s str> {
-        self.report()?.node.build.as_deref()
+        Some(&self.report()?.node.build)
     }
 
     /// The statistics as fields of a member in JSON. What is unknown is null.
     pub fn statistics(&self) -> Map<String, Value> {
         let report = self.report();
-        let memory = |it: Memory| json!({ "rss": it.rss, "limit": it.memory_limit });
+        let memory = |it: Process| json!({ "rss": it.rss, "limit": it.memory_limit });
+        let raft = |it: Raft| {
+            json!({
+                "term": it.term,
+                "committed": it.committed,
+                "applied": it.applied,
+                "stored": it.stored,
+            })
+        };
+        let disk = report.filter(|it| it.disk.is_some()).map(|it| {
+            json!({
+                "state": self.disk_state(),
+                "detail": it.disk_health().and_then(|disk| disk.detail.as_ref()),
+                "free_bytes": self.disk_free_bytes(),
+            })
+        });
+
         let statistics = [
             ("state", json!(report.map(|report| &report.node.state))),
             ("version", json!(self.version())),
             ("build", json!(self.build())),
             ("position", json!(self.position())),
             ("lag", json!(self.lag())),
-            ("raft", json!(report.and_then(|report| report.raft))),
-            ("disk", json!(report.and_then(|it| it.disk.as_ref()))),
+            ("raft", json!(report.and_then(|it| it.raft).map(raft))),
+            ("disk", json!(disk)),
             ("memory", json!(report.map(|it| memory(it.process)))),
             ("read_share", json!(self.read_share())),
             ("read_wait_ms", json!(self.read_wait_ms())),
@@ -182,7 +199,7 @@ impl<'s> MemberHealth<'s> {
             return false;
         };
         match &answer.report {
-            Some(report) => report.raft.is_none() || report.node.id != self.info.id.to_string(),
+            Some(report) => report.raft.is_none() || report.node.id != self.info.id,
             None => self.info.role == Role::Voter && answer.view.members.is_empty(),
         }
     }
@@ -191,7 +208,7 @@ impl<'s> MemberHealth<'s> {
         self.answer.as_ref().err().map(|silence| silence.kind)
     }
 
-    pub(super) fn report(&self) -> Option<&'s Report> {
+    pub(super) fn report(&self) -> Option<&'s Status> {
         self.answer.as_ref().ok()?.report.as_ref()
     }
 
@@ -240,21 +257,21 @@ fn silence_problem(Silence { kind, reason }: &Silence) -> Problem {
     }
 }
 
-fn disk_problem(report: &Report) -> Option<Problem> {
-    let disk = report.disk.as_ref()?;
-    let state = disk.state.as_deref().filter(|state| *state != "ok")?;
+fn disk_problem(report: &Status) -> Option<Problem> {
+    let disk = report.disk_health().filter(|disk| !disk.is_ok())?;
+    let state = &disk.state;
     let detail = disk.detail.as_deref().unwrap_or_default();
     // The words before a colon repeat the state.
     let detail = detail.split_once(": ").map_or(detail, |(_, rest)| rest);
     Some(Problem::new(format!("has a {state} disk"), detail))
 }
 
-fn damage_problem(report: &Report) -> Option<Problem> {
-    let disk = report.disk.as_ref().filter(|disk| disk.damaged_count > 0)?;
+fn damage_problem(report: &Status) -> Option<Problem> {
+    let disk = report.disk_health().filter(|disk| disk.damaged_count > 0)?;
 
     let shown = disk.damaged.iter().take(MAX_DAMAGED_NAMES);
     let mut names: Vec<String> = shown.map(|name| format!("{name:?}")).collect();
-    if (names.len() as u64) < disk.damaged_count {
+    if names.len() < disk.damaged_count {
         names.push(format!("{} in all", disk.damaged_count));
     }
 
@@ -266,8 +283,8 @@ fn damage_problem(report: &Report) -> Option<Problem> {
     Some(Problem::new("has damaged databases", detail))
 }
 
-fn divergence_problem(report: &Report) -> Option<Problem> {
-    let folder = report.disk.as_ref()?.diverged.first()?;
+fn divergence_problem(report: &Status) -> Option<Problem> {
+    let folder = report.disk_usage()?.diverged.first()?;
     let detail = format!(
         "a machine was probably restored from an image. The member's former data is in the folder \
          {folder} of its data directory. To read it, copy that folder to COPY, run `dqlite recover \
@@ -280,20 +297,20 @@ fn divergence_problem(report: &Report) -> Option<Problem> {
     ))
 }
 
-fn state_problem(report: &Report) -> Option<Problem> {
+fn state_problem(report: &Status) -> Option<Problem> {
     let node = &report.node;
-    (!report.is_ready()).then(|| Problem::new(format!("is in the state {}", node.state), &node.why))
+    (!node.is(State::Ready))
+        .then(|| Problem::new(format!("is in the state {}", node.state), &node.why))
 }
 
-fn memory_problem(report: &Report) -> Option<Problem> {
+fn memory_problem(report: &Status) -> Option<Problem> {
     let (used, limit) = (report.process.rss?, report.process.memory_limit?);
     (used >= limit).then(|| Problem::new("is at its memory limit", "raise it, or delete data"))
 }
 
-fn work_problem(report: &Report) -> Option<Problem> {
+fn work_problem(report: &Status) -> Option<Problem> {
     if report
-        .disk
-        .as_ref()
+        .disk_health()
         .is_some_and(|disk| disk.growth_bytes == Some(0))
     {
         let detail = "its disk has only its reserve left. Free some space, or delete data";

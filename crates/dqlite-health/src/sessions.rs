@@ -1,28 +1,13 @@
 //! Sessions and statements as JSON or text, for commands and for the status document. PURE.
 
+use dqlite_control::status::Session;
 use dqlite_proto::activity::{SessionInfo, StatementInfo};
 use serde_json::{Value, json};
 
 /// A session: a client connection that has opened a database, or that dumps, copies, restores or
 /// archives. Times are seconds.
 pub fn describe_session(session: &SessionInfo) -> Value {
-    json!({
-        "id": session.id,
-        "node": session.node,
-        "peer": session.peer,
-        "credential": session.credential,
-        "application": session.application,
-        "database": session.database,
-        "state": session.state,
-        "statement": session.statement,
-        "age_s": session.age.as_secs_f64(),
-        "state_age_s": session.state_age.as_secs_f64(),
-        "transaction_age_s": session.transaction_age.map(|it| it.as_secs_f64()),
-        "holds_lock": session.holds_lock,
-        "waits_for": session.waits_for,
-        "written_bytes": session.written_bytes,
-        "replicated_bytes": session.replicated_bytes,
-    })
+    json!(Session::from(session.clone()))
 }
 
 /// How far the transaction of a session has come; `None` while it has written less than 1 MiB.

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dqlite_client::admin::NodeView;
+use dqlite_control::status::{Raft, Status};
 use dqlite_proto::{Metadata, NodeInfo};
 
-use super::report::{Raft, Report};
 use dqlite_control::address::canonical;
 
 /// The answers of all known nodes.
@@ -31,8 +31,8 @@ pub struct Answer {
     pub metadata: Option<Metadata>,
     /// How long it took to answer.
     pub took: Duration,
-    /// `None` for an older or upstream node.
-    pub report: Option<Report>,
+    /// `None` for an upstream node.
+    pub report: Option<Status>,
 }
 
 /// Why there is no answer from an address.

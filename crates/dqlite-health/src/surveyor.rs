@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use dqlite_control::status::Raft;
 use dqlite_proto::{NodeInfo, Role};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::diagnosis::{Diagnosis, Verdict, diagnose};
-use super::report::Raft;
 use super::survey::{Answer, Commit, Silence, Survey};
 use dqlite_control::address::canonical;
 
@@ -245,7 +245,7 @@ mod tests {
                 committed,
                 applied: committed,
                 stored,
-                wanted_voters: 3,
+                ..Raft::default()
             };
             let renewed = proof.renewed(raft, at + Duration::from_secs(later));
             assert_eq!(

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::SilenceKind::{Down, Refusing, Unreached};
-use super::{Answer, Diagnosis, MemberHealth, Report, Silence, SilenceKind, Surveyor, Verdict};
+use super::{Answer, Diagnosis, MemberHealth, Silence, SilenceKind, Surveyor, Verdict};
 
 /// The nodes `h1:1`, `h2:1` and so on. At first all vote, and the first one leads.
 #[derive(Clone, Default)]
@@ -137,7 +137,7 @@ impl Node {
             view: self.view.clone(),
             metadata: None,
             took: Duration::ZERO,
-            report: Report::of(&document),
+            report: serde_json::from_value(document).unwrap(),
         })
     }
 }
@@ -298,10 +298,10 @@ async fn what_unmodified_nodes_do_not_tell_is_unknown() {
 }
 
 #[tokio::test]
-async fn member_that_reports_no_build_is_healthy_and_has_a_version() {
-    let cluster = Cluster::new(3).set(1, ("node", "version"), "0.2.0");
+async fn members_of_different_versions_are_healthy_and_tell_them() {
+    let cluster = Cluster::new(3).set(1, ("node", "version"), "0.5.0");
     let cluster = cluster.set(1, ("node", "build"), "0123456789ab");
-    let cluster = cluster.set(2, ("node", "version"), "0.1.0");
+    let cluster = cluster.set(2, ("node", "version"), "0.4.0");
     cluster.is(Verdict::Healthy, "").await;
 
     let survey = cluster.surveyor(&["h1:1"]).look().await;
@@ -309,9 +309,9 @@ async fn member_that_reports_no_build_is_healthy_and_has_a_version() {
     let (new, old) = (&members[0], &members[1]);
     assert_eq!(
         (new.version(), new.build()),
-        (Some("0.2.0"), Some("0123456789ab"))
+        (Some("0.5.0"), Some("0123456789ab"))
     );
-    assert_eq!((old.version(), old.build()), (Some("0.1.0"), None));
+    assert_eq!(old.version(), Some("0.4.0"));
 }
 
 #[tokio::test]

@@ -59,6 +59,14 @@ def test_restart_waits_for_a_missing_voter(servers, program, members, until):
     until(lambda: "warning" not in status(members))
 
 
+def test_stand_by_does_not_hold_up_the_restart(servers, program, addresses, tmp_path, until):
+    with dqlite.Node(*addresses(1), tmp_path / "fourth", cluster=[servers[0].address]):
+        until(lambda: "stand-by" in [it["role"] for it in servers[0].status()["members"]])
+
+        program(0, weight=3)
+        until(lambda: servers[0].restarts == 1 and servers[0].state == "ready")
+
+
 def test_machines_with_new_settings_at_once_restart_in_turn(servers, program, members, until):
     is_over, written = threading.Event(), []
 

@@ -1,6 +1,6 @@
 //! The revoked names of a cluster. A backup stores them beside its file, as `FILE.revoked`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
@@ -9,6 +9,7 @@ use std::time::Duration;
 use dqlite_client::blocking::Admin;
 use dqlite_client::internal::whole_file::{self, Limit};
 use dqlite_client::{Address, Config, platform};
+use dqlite_control::status::{self, Status};
 use serde::{Deserialize, Serialize};
 
 use super::{BackupOptions, From};
@@ -25,45 +26,27 @@ pub(crate) struct Revoked {
     pub(crate) lacks_names: bool,
 }
 
-/// The fields of a status document that concern revocation.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Status {
-    revoked: Option<List>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct List {
-    /// The number of the revoked names.
-    replicated: usize,
-    /// How often each name was revoked or accepted again. An odd number means that it is revoked.
-    changes: BTreeMap<String, u32>,
-}
-
-impl List {
-    /// Asks this node, or else the leader.
-    fn ask(config: &Config, node: Option<&Address>, patience: Duration) -> Result<Self> {
-        let document = patiently(patience, || {
-            let node = match node {
-                Some(address) => address.clone(),
-                None => super::leader(config)?,
-            };
-            Ok(Admin::new(config).status(node.as_str())?)
-        });
-        // An upstream node has neither a status nor revocations.
-        let Some(document) = document.context("cannot read the revoked names")? else {
-            return Ok(Self::default());
+/// Asks this node, or else the leader.
+fn ask(config: &Config, node: Option<&Address>, patience: Duration) -> Result<status::Revoked> {
+    let document = patiently(patience, || {
+        let node = match node {
+            Some(address) => address.clone(),
+            None => super::leader(config)?,
         };
+        Ok(Admin::new(config).status(node.as_str())?)
+    });
+    // An upstream node has neither a status nor revocations.
+    let Some(document) = document.context("cannot read the revoked names")? else {
+        return Ok(status::Revoked::default());
+    };
 
-        let status: Status = serde_json::from_str(&document)?;
-        Ok(status.revoked.unwrap_or_default())
-    }
+    let status: Status = serde_json::from_str(&document)?;
+    Ok(status.revoked.unwrap_or_default())
 }
 
 /// The names that a cluster has revoked, and accepts again since `dqlite secret revoke --undo`.
 pub(crate) fn accepted_again(config: &Config, patience: Duration) -> Result<BTreeSet<String>> {
-    let mut list = List::ask(config, None, patience)?;
+    let mut list = ask(config, None, patience)?;
     list.changes
         .retain(|_, changes| *changes > 0 && *changes % 2 == 0);
     Ok(list.changes.into_keys().collect())
@@ -80,7 +63,7 @@ impl Revoked {
             From::Node(address) => Some(address),
             From::Any | From::Leader => None,
         };
-        let mut list = List::ask(config, node, options.patience)?;
+        let mut list = ask(config, node, options.patience)?;
 
         list.changes.retain(|_, changes| *changes % 2 == 1);
         let lacks_names = list.changes.len() < list.replicated;

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use dqlite_client::{Address, Config};
-use dqlite_health::{Answer, Report};
+use dqlite_control::status::Status;
+use dqlite_health::Answer;
 use dqlite_proto::{NodeInfo, Role};
 
 use super::survey::{ask, survey};
@@ -31,11 +32,15 @@ pub(crate) fn check(config: &Config, node: &Address, check: Check) -> Result<(),
         return Ok(());
     }
     let name = node.leads_as();
-    if let Some(why) = answer.report.as_ref().and_then(Report::refusal) {
+    if let Some(why) = answer
+        .report
+        .as_ref()
+        .and_then(|it| it.node.refusal.as_ref())
+    {
         return Err(format!("{name}: {why}"));
     }
     if !check.leader
-        && let Some(why) = answer.report.as_ref().and_then(Report::bad_disk)
+        && let Some(why) = answer.report.as_ref().and_then(bad_disk)
     {
         return Err(format!("{name}: {why}"));
     }
@@ -46,6 +51,15 @@ pub(crate) fn check(config: &Config, node: &Address, check: Check) -> Result<(),
         (true, None) => Err(format!("{name} is not the leader")),
         (false, None) => without_leader(config, name, &answer),
     }
+}
+
+/// Why its disk keeps a node from being ready, if it does.
+fn bad_disk(status: &Status) -> Option<String> {
+    let disk = status.disk_health().filter(|disk| !disk.is_ready())?;
+    Some(match &disk.detail {
+        Some(detail) => format!("disk {}: {detail}", disk.state),
+        None => format!("disk {}", disk.state),
+    })
 }
 
 /// Only voters know the leader, so another node has to say who leads.

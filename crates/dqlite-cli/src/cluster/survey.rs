@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 use dqlite_client::admin::blocking::NodeConnection;
 use dqlite_client::{Address, AttemptKind, Config, Error, ErrorKind};
 use dqlite_control::address::canonical;
-use dqlite_health::{Answer, Report, Silence, SilenceKind, Survey, Surveyor};
+use dqlite_control::status::Status;
+use dqlite_health::{Answer, Silence, SilenceKind, Survey, Surveyor};
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::spawn_blocking;
 
@@ -70,10 +71,10 @@ pub(crate) fn ask(
     let mut node = NodeConnection::open(config, address, deadline())?;
     let took = begun.elapsed();
     let status = node.status(commit_timeout, deadline() + commit_timeout)?;
-    let report = status.and_then(|json| Report::of(&serde_json::from_str(&json).ok()?));
+    let report: Option<Status> = status.and_then(|json| serde_json::from_str(&json).ok());
     let view = node.view(deadline())?;
     let own_address = match &report {
-        Some(report) => report.address(),
+        Some(report) => report.node.address.as_str(),
         None => member_at(address.leads_as(), &view.members)
             .map_or(address.leads_as(), |member| &member.address),
     };

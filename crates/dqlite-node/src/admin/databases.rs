@@ -3,8 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dqlite_control::status::Database;
 use dqlite_store::{INTERNAL_DATABASE, Store, Subscription, is_draft};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use crate::replica::Replica;
 use crate::server::status_document::{self, MAX_NAMES};
@@ -15,6 +16,15 @@ pub(super) struct Databases {
     names: BTreeSet<Vec<u8>>,
 }
 
+/// The parts of the status document.
+#[derive(Clone, Debug)]
+pub(super) struct Listing {
+    pub(super) first: Vec<Database>,
+    pub(super) count: usize,
+    pub(super) oldest_backups: Vec<Database>,
+    pub(super) unlisted_backups: usize,
+}
+
 impl Databases {
     pub(super) fn new(store: &Store) -> Self {
         Self {
@@ -23,18 +33,17 @@ impl Databases {
         }
     }
 
-    /// Returns the parts of the status document.
-    pub(super) fn describe(&mut self, replica: &Replica) -> Map<String, Value> {
+    pub(super) fn describe(&mut self, replica: &Replica) -> Listing {
         self.follow(&replica.store);
 
         let (oldest, unlisted) = replica.backups.inspect(|times| self.oldest_backups(times));
 
-        Map::from_iter([
-            ("databases".to_owned(), status_document::databases(replica)),
-            ("database_count".to_owned(), self.names.len().into()),
-            ("oldest_backups".to_owned(), oldest.into()),
-            ("unlisted_backups".to_owned(), unlisted.into()),
-        ])
+        Listing {
+            first: status_document::databases(replica),
+            count: self.names.len(),
+            oldest_backups: oldest,
+            unlisted_backups: unlisted,
+        }
     }
 
     fn follow(&mut self, store: &Store) {
@@ -48,7 +57,7 @@ impl Databases {
     }
 
     /// The oldest backups of the databases behind the first ones, and the number of the others.
-    fn oldest_backups(&self, times: &BTreeMap<String, u64>) -> (Vec<Value>, usize) {
+    fn oldest_backups(&self, times: &BTreeMap<String, u64>) -> (Vec<Database>, usize) {
         // Only the node that has dropped a database forgets its time. So this walks both lists,
         // which have the same order.
         let mut names = self.names.iter().skip(MAX_NAMES).peekable();
@@ -70,7 +79,11 @@ impl Databases {
         }
         backups.sort_unstable();
 
-        let describe = |(time, name)| json!({ "name": name, "last_backup_s": time });
+        let describe = |(time, name): (&u64, &String)| Database {
+            name: name.clone(),
+            size_bytes: None,
+            last_backup_s: Some(*time),
+        };
         (backups.into_iter().map(describe).collect(), unlisted)
     }
 }

@@ -29,7 +29,7 @@ use std::net::TcpListener;
 use std::sync::Arc;
 use std::thread;
 
-use serde_json::{Map, Value};
+use dqlite_control::status::Traffic;
 use tokio::sync::oneshot;
 
 use self::access::Access;
@@ -96,8 +96,8 @@ impl AdminListener {
     }
 
     /// Stores the present counters.
-    pub(crate) fn update(&self, traffic: Map<String, Value>) {
-        self.observations.set_parts(traffic);
+    pub(crate) fn update(&self, traffic: Traffic) {
+        self.observations.set_traffic(traffic);
     }
 
     /// Watches the members and the databases until the node stops.

@@ -7,18 +7,19 @@ use std::time::{Duration, Instant};
 
 use dqlite_client::admin::{NodeRef, NodeView};
 use dqlite_control::State;
+use dqlite_control::status::{self, Member, Node, Status, Traffic};
 use parking_lot::Mutex;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 use tokio::time::sleep;
 
-use super::databases::Databases;
+use super::databases::{Databases, Listing};
 use super::local_reader;
-use super::queues::Queues;
+use super::queues::{Queues, Round};
 use crate::node_context::NodeContext;
 use crate::peer::client::{PeerClient, PeerError};
 use crate::replica::Replica;
 use dqlite_health::{
-    Answer, Diagnosis, MemberHealth, Report, Silence, SilenceKind, Survey, Surveyor, Verdict,
+    Answer, Diagnosis, MemberHealth, Silence, SilenceKind, Survey, Surveyor, Verdict,
 };
 
 /// The pause between two surveys. It ends early if this node sees a change.
@@ -37,8 +38,10 @@ pub(super) struct Observations(Mutex<Facts>);
 #[derive(Debug, Default)]
 struct Facts {
     replica: Option<Arc<Replica>>,
-    /// Parts of the status document.
-    parts: Map<String, Value>,
+    traffic: Option<Traffic>,
+    databases: Option<Listing>,
+    queues: Option<Vec<Value>>,
+    unlisted_queues: Option<usize>,
     /// `None` until the jobs were counted.
     coordinated_databases: Option<Vec<String>>,
     members: HashMap<u64, Contact>,
@@ -59,26 +62,39 @@ impl Observations {
         self.0.lock().replica.clone()
     }
 
-    /// Replaces these parts of the status document.
-    pub(super) fn set_parts(&self, mut parts: Map<String, Value>) {
-        self.0.lock().parts.append(&mut parts);
+    pub(super) fn set_traffic(&self, traffic: Traffic) {
+        self.0.lock().traffic = Some(traffic);
     }
 
     /// Adds everything to the status document.
-    pub(super) fn complete(&self, document: &mut Map<String, Value>) {
+    pub(super) fn complete(&self, status: &mut Status) {
         let facts = self.0.lock();
-        document.extend(facts.parts.clone());
-        let members = document.get_mut("members").and_then(Value::as_array_mut);
-        for member in members.into_iter().flatten() {
-            let id = member["id"].as_str().and_then(|id| id.parse().ok());
-            if let Some(contact) = id.and_then(|id: u64| facts.members.get(&id)) {
+        status.traffic.clone_from(&facts.traffic);
+        status.queues.clone_from(&facts.queues);
+        status.unlisted_queues = facts.unlisted_queues;
+        if let Some(databases) = facts.databases.clone() {
+            status.databases = Some(databases.first);
+            status.database_count = Some(databases.count);
+            status.oldest_backups = Some(databases.oldest_backups);
+            status.unlisted_backups = Some(databases.unlisted_backups);
+        }
+
+        for member in &mut status.members {
+            if let Some(contact) = facts.members.get(&member.id) {
                 contact.add_to(member);
             }
         }
+
         let last = facts.diagnosis.as_ref();
         let last = last.filter(|(_, made)| made.elapsed() < MAX_DIAGNOSIS_AGE);
-        let diagnosis = describe(&document["node"], last.map(|(diagnosis, _)| diagnosis));
-        document.insert("diagnosis".to_owned(), diagnosis);
+        status.diagnosis = Some(describe(&status.node, last.map(|(diagnosis, _)| diagnosis)));
+    }
+
+    fn set_queues(&self, round: Round) {
+        let mut facts = self.0.lock();
+        facts.queues = Some(round.listed);
+        facts.unlisted_queues = Some(round.unlisted);
+        facts.coordinated_databases = Some(round.coordinated_databases);
     }
 
     /// The databases whose jobs and leases the console lists.
@@ -106,43 +122,47 @@ impl Observations {
 }
 
 impl Contact {
-    fn add_to(&self, member: &mut Value) {
-        let latency = self.latency.map(|took| took.as_secs_f64() * 1000.0);
-        member["latency_ms"] = latency.into();
+    fn add_to(&self, member: &mut Member) {
         // The leader decides with its own observations.
-        if member["online"].is_null() {
-            member["online"] = latency.is_some().into();
-        }
+        member.online.get_or_insert(self.latency.is_some());
         let silent = self.answered.elapsed().as_secs_f64();
-        let known = member["last_contact_s"].as_f64();
-        member["last_contact_s"] = known.map_or(silent, |known| known.min(silent)).into();
-        for (name, value) in &self.statistics {
-            member[name] = value.clone();
-        }
+        let known = member.last_contact_s;
+        member.last_contact_s = Some(known.map_or(silent, |known| known.min(silent)));
+
+        let latency = self.latency.map(|took| took.as_secs_f64() * 1000.0);
+        member.statistics.clone_from(&self.statistics);
+        member
+            .statistics
+            .insert("latency_ms".to_owned(), latency.into());
     }
 }
 
 /// The diagnosis in the status document. A node that takes no part yet, or no longer, tells its
 /// own state as the verdict.
-fn describe(node: &Value, last: Option<&Diagnosis>) -> Value {
-    let state = node["state"].as_str().unwrap_or_default();
-    let why = node["why"].as_str().unwrap_or_default();
-    let is_leaderless = state == State::NoLeader.name();
+fn describe(node: &Node, last: Option<&Diagnosis>) -> status::Diagnosis {
+    let (state, why) = (&*node.state, &*node.why);
+    let (is_ready, is_leaderless) = (node.is(State::Ready), node.is(State::NoLeader));
     // The node may have lost its leader since the last survey.
-    let last = last.filter(|last| state == State::Ready.name() || last.verdict != Verdict::Healthy);
+    let last = last.filter(|last| is_ready || last.verdict != Verdict::Healthy);
     let (verdict, summary) = match last {
-        _ if state != State::Ready.name() && !is_leaderless => (state, why),
+        _ if !is_ready && !is_leaderless => (state, why),
         Some(last) => (last.verdict.name(), &*last.advice),
         None if is_leaderless => (Verdict::NoLeader.name(), why),
         None => (Verdict::Unknown.name(), "the members were not asked yet"),
     };
-    json!({
-        "verdict": verdict,
-        "summary": summary,
-        "advice": if verdict == Verdict::Healthy.name() { "" } else { summary },
-        "can_commit": last.and_then(|last| last.can_commit),
-        "failure_tolerance": last.and_then(|last| last.failure_tolerance),
-    })
+
+    let advice = if verdict == Verdict::Healthy.name() {
+        ""
+    } else {
+        summary
+    };
+    status::Diagnosis {
+        verdict: verdict.to_owned(),
+        summary: summary.to_owned(),
+        advice: advice.to_owned(),
+        can_commit: last.and_then(|last| last.can_commit),
+        failure_tolerance: last.and_then(|last| last.failure_tolerance),
+    }
 }
 
 /// Refreshes the observations until the node stops, or takes another id.
@@ -161,7 +181,8 @@ pub(super) async fn run(node: Arc<NodeContext>, observations: Arc<Observations>)
     };
     let mut databases = Databases::new(&node.replica.store);
     while is_current(&node) {
-        observations.set_parts(databases.describe(&node.replica));
+        let listing = databases.describe(&node.replica);
+        observations.0.lock().databases = Some(listing);
         let seen = own_view();
         surveyor.remember(&seen.2);
         let (survey, diagnosis) = surveyor.examine().await;
@@ -191,9 +212,8 @@ pub(super) async fn count_jobs(node: Arc<NodeContext>, observations: Arc<Observa
         };
         queues = counted;
 
-        observations.set_parts(round.parts);
-        observations.0.lock().coordinated_databases = Some(round.coordinated_databases);
         let pause = local_reader::pause_after(round.recount_time, INTERVAL);
+        observations.set_queues(round);
         sleep(pause.min(MAX_COUNT_PAUSE)).await;
     }
 }
@@ -214,7 +234,6 @@ async fn ask(
         PeerClient::connect(&node.security, &address, ANSWER_TIMEOUT).await?
     };
     let report = peer.status(commit_timeout).await?;
-    let report = report.as_ref().and_then(Report::of);
     let begun = Instant::now();
     let leader = peer.leader().await?;
     let took = begun.elapsed();
@@ -225,7 +244,7 @@ async fn ask(
     Ok(Answer {
         address: report
             .as_ref()
-            .map_or(address, |it| it.address().to_owned()),
+            .map_or(address, |it| it.node.address.clone()),
         view,
         metadata: None,
         took,
@@ -264,21 +283,26 @@ mod tests {
             failure_tolerance: Some(1),
         };
         for (state, last, verdict, advice, can_commit) in [
-            ("ready", Some(&healthy), "healthy", "", json!(true)),
-            ("no-leader", Some(&healthy), "no leader", "x", Value::Null),
-            ("joining", Some(&healthy), "joining", "x", Value::Null),
+            ("ready", Some(&healthy), "healthy", "", Some(true)),
+            ("no-leader", Some(&healthy), "no leader", "x", None),
+            ("joining", Some(&healthy), "joining", "x", None),
             (
                 "ready",
                 None,
                 "unknown",
                 "the members were not asked yet",
-                Value::Null,
+                None,
             ),
         ] {
-            let found = describe(&json!({ "state": state, "why": "x" }), last);
-            assert_eq!(found["verdict"], verdict);
-            assert_eq!(found["advice"], advice);
-            assert_eq!(found["can_commit"], can_commit);
+            let node = Node {
+                state: state.to_owned(),
+                why: "x".to_owned(),
+                ..Node::default()
+            };
+            let found = describe(&node, last);
+            assert_eq!(found.verdict, verdict);
+            assert_eq!(found.advice, advice);
+            assert_eq!(found.can_commit, can_commit);
         }
     }
 }

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dqlite_control::State;
-use dqlite_health::describe_session;
+use dqlite_control::status::{Console, DiskHealth, Session, Status};
 use dqlite_http::percent_decode;
 use dqlite_proto::{NodeInfo, Role};
 use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderValue};
 use hyper::{HeaderMap, Response, StatusCode};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::activity::{Activity, Sight};
 use super::observations::Observations;
@@ -21,6 +21,7 @@ use crate::config::runtime::RuntimeOptions;
 use crate::membership::{TIMEOUTS_OF_ELECTION, roles};
 use crate::server::status_document;
 use crate::status::node_state::NodeState;
+use crate::status::statement_times::StatementTimes;
 use crate::tls::Security;
 
 /// The number of sessions that the status document lists, the busy ones first.
@@ -74,12 +75,12 @@ impl Pages {
             "/livez" => self.live(),
             "/readyz" => self.ready(has("noleader"), has("replicating")),
             "/leader" => self.leader(),
-            "/status" => json(&self.status(sight)),
+            "/status" => json(&self.status(sight).to_json()),
             "/activity" => json(&self.activity.document(sight)),
             "/databases" => self.databases(value_of("search=").unwrap_or_default()),
             "/metrics" => {
                 let kind = "text/plain; version=0.0.4; charset=utf-8";
-                with_type(metrics::render(&self.document()), kind, None)
+                with_type(metrics::render(&self.document().to_json()), kind, None)
             }
             "/events" => {
                 let after = value_of("after=").and_then(|number| number.parse().ok());
@@ -93,16 +94,17 @@ impl Pages {
     }
 
     /// The status document, with what the console must know to ask for its key.
-    fn status(&self, sight: Sight) -> Value {
+    fn status(&self, sight: Sight) -> Status {
         let mut document = self.document();
         if sight == Sight::Health {
             hide_statements(&mut document);
         }
 
-        document["console"] = json!({
-            "key_file": self.key_file.as_ref().map(|file| file.to_string_lossy()),
-            "shows_activity": sight != Sight::Health,
-            "shows_data": sight == Sight::Data,
+        let key_file = self.key_file.as_ref();
+        document.console = Some(Console {
+            key_file: key_file.map(|file| file.to_string_lossy().into_owned()),
+            shows_activity: sight != Sight::Health,
+            shows_data: sight == Sight::Data,
         });
         document
     }
@@ -139,14 +141,14 @@ impl Pages {
     fn ready(&self, without_leader: bool, must_replicate: bool) -> Page {
         let state = self.state_by_raft();
         let document = self.document();
-        let refusal = document["node"]["refusal"].as_str();
+        let refusal = document.node.refusal.as_deref();
         let has_state = state == State::Ready || (without_leader && state == State::NoLeader);
         let is_ready = has_state && refusal.is_none();
-        let disk = &document["disk"];
-        let is_disk_ready = disk["ready"] != false;
+        let disk = document.disk_health();
+        let is_disk_ready = disk.is_none_or(DiskHealth::is_ready);
         let mark = |good| if good { "[+]" } else { "[-]" };
-        let role = document["node"]["role"].as_str();
-        let leader = document["leader"]["address"].as_str();
+        let role = document.node.role.as_deref();
+        let leader = document.leader.as_ref().map(|leader| &*leader.address);
         let without = self.state.leaderless().unwrap_or_default();
         let without = format!("none for {:.1} s", without.as_secs_f64());
         let mut body = format!(
@@ -158,8 +160,17 @@ impl Pages {
             mark(leader.is_some()),
             leader.unwrap_or(&without),
         );
-        if let (Some(state), Some(detail)) = (disk["state"].as_str(), disk["detail"].as_str()) {
-            body.extend([mark(is_disk_ready), "disk ", state, ": ", detail, "\n"]);
+        if let Some(disk) = disk
+            && let Some(detail) = &disk.detail
+        {
+            body.extend([
+                mark(is_disk_ready),
+                "disk ",
+                &disk.state,
+                ": ",
+                detail,
+                "\n",
+            ]);
         }
         if let Some(why) = refusal {
             body.extend([mark(false), why, "\n"]);
@@ -168,10 +179,10 @@ impl Pages {
         if let Some(why) = lack {
             body.extend([mark(false), why, "\n"]);
         }
-        if let Some(advice) = document["diagnosis"]["advice"].as_str()
-            && !advice.is_empty()
+        if let Some(diagnosis) = &document.diagnosis
+            && !diagnosis.advice.is_empty()
         {
-            body.push_str(advice);
+            body.push_str(&diagnosis.advice);
             body.push('\n');
         }
         text(status_of(is_ready && is_disk_ready && lack.is_none()), body)
@@ -226,29 +237,29 @@ impl Pages {
         page
     }
 
-    fn document(&self) -> Value {
+    fn document(&self) -> Status {
         let replica = self.observations.replica();
-        let mut all = status_document::document(&self.state, &self.security, replica.as_deref());
+        let mut status = status_document::document(&self.state, &self.security, replica.as_deref());
+        self.observations.complete(&mut status);
+
         let sessions = self.state.sessions.list();
-        let listed = sessions.iter().take(MAX_SESSIONS).map(describe_session);
-        all.insert("sessions".to_owned(), listed.collect());
-        all.insert("session_count".to_owned(), sessions.len().into());
-        self.observations.complete(&mut all);
-        if let Some(times) = self.live.statement_times() {
-            all.insert("statements".to_owned(), times.to_json());
-        }
-        all.insert("settings".to_owned(), self.live.to_json());
-        Value::Object(all)
+        status.session_count = Some(sessions.len());
+        let listed = sessions.into_iter().take(MAX_SESSIONS);
+        status.sessions = Some(listed.map(Session::from).collect());
+
+        status.statements = self.live.statement_times().map(StatementTimes::to_json);
+        status.settings = Some(self.live.to_json());
+        status
     }
 }
 
 /// Removes the statements of the sessions from the status document. PURE.
-fn hide_statements(document: &mut Value) {
-    for session in document["sessions"].as_array_mut().into_iter().flatten() {
-        session["statement"] = Value::Null;
+fn hide_statements(status: &mut Status) {
+    for session in status.sessions.iter_mut().flatten() {
+        session.statement = None;
     }
-    for blocker in document["blocked"].as_array_mut().into_iter().flatten() {
-        blocker["holder"]["statement"] = Value::Null;
+    for blocked in &mut status.blocked {
+        blocked.holder.statement = None;
     }
 }
 

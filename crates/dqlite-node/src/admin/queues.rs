@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use dqlite_client::coordination::queue::statistics;
 use dqlite_store::{Store, Subscription, rusqlite};
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 use super::databases::is_visible;
 use super::local_reader::{self, Reader};
@@ -39,8 +39,9 @@ pub(super) struct Queues {
 
 /// The result of [`Queues::count`].
 pub(super) struct Round {
-    /// Parts of the status document.
-    pub(super) parts: Map<String, Value>,
+    /// The worst queues, and the number of the others.
+    pub(super) listed: Vec<Value>,
+    pub(super) unlisted: usize,
     /// The databases of the listed queues, and the first others that may have jobs or leases.
     pub(super) coordinated_databases: Vec<String>,
     /// The time for the databases that were counted before. The first count of 10,000 databases
@@ -110,10 +111,8 @@ impl Queues {
         let databases: BTreeSet<_> = first.chain(listed.iter().map(|it| it.database)).collect();
         let rows = listed.iter().map(Candidate::describe).collect();
         Round {
-            parts: Map::from_iter([
-                ("queues".to_owned(), rows),
-                ("unlisted_queues".to_owned(), unlisted.into()),
-            ]),
+            listed: rows,
+            unlisted,
             coordinated_databases: databases.into_iter().map(str::to_owned).collect(),
             recount_time,
         }

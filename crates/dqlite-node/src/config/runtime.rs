@@ -6,7 +6,6 @@ use std::time::Duration;
 use dqlite_control::Options;
 use dqlite_control::options::{ExtraConfig, NodeConfig, TraceSql};
 use parking_lot::RwLock;
-use serde_json::Value;
 use tracing::Level;
 
 use crate::status::statement_times::StatementTimes;
@@ -85,19 +84,21 @@ impl RuntimeOptions {
     }
 
     /// Returns the current values for the status document. The log level is kept by the log.
-    pub(crate) fn to_json(&self) -> Value {
+    pub(crate) fn to_json(&self) -> Options {
         let options = NodeConfig::OPTIONS.iter();
         let options = options.filter(|option| option.changes_at_runtime);
         let names = options.map(|option| option.name);
         let value = |name| self.get(|config, extra| config.value(name).or(extra.value(name)));
         let names = names.filter(|name| *name != "log_level");
-        names.map(|name| (name, value(name))).collect()
+        names
+            .map(|name| (name.to_owned(), value(name).into()))
+            .collect()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
 

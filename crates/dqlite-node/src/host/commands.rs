@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use dqlite_control::status::Status;
 use serde_json::{Value, json};
 
 use crate::command::Command;
@@ -90,14 +91,10 @@ impl CommandHandler {
     }
 
     /// The status document with the settings.
-    pub(crate) fn status(&self, replica: Option<&Replica>) -> Value {
-        let mut document = Value::Object(status_document::document(
-            &self.state,
-            &self.security,
-            replica,
-        ));
-        document["settings"] = self.live.to_json();
-        document
+    pub(crate) fn status(&self, replica: Option<&Replica>) -> Status {
+        let mut status = status_document::document(&self.state, &self.security, replica);
+        status.settings = Some(self.live.to_json());
+        status
     }
 
     pub(crate) fn acknowledge(&self, n: Option<u32>) {

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use dqlite_control::status::Traffic;
 use dqlite_control::{FromNode, State};
 use dqlite_proto::NodeInfo;
-use serde_json::{Map, Value};
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
 use tokio::time::timeout;
@@ -130,15 +130,13 @@ impl<'a> RunningNode<'a> {
             ..
         } = &*self.node;
         state.set_disk_usage(status_document::disk_usage(dir.path()));
-        let mut document = self.handler.status(Some(replica));
-        for (name, part) in self.traffic() {
-            document[name] = part;
-        }
-        document["databases"] = status_document::databases(replica);
-        self.handler.reply(n, document);
+        let mut status = self.handler.status(Some(replica));
+        status.traffic = Some(self.traffic());
+        status.databases = Some(status_document::databases(replica));
+        self.handler.reply(n, status.to_json());
     }
 
-    fn traffic(&self) -> Map<String, Value> {
+    fn traffic(&self) -> Traffic {
         let server = &self.server;
         status_document::traffic(server.counters(), server.connections(), &self.node.replica)
     }

@@ -49,7 +49,7 @@ impl StopPlan {
                 ) => {
                     handler.refuse(n, "not_running", "the node has no cluster yet");
                 }
-                Some(Command::Status { n }) => handler.reply(n, handler.status(None)),
+                Some(Command::Status { n }) => handler.reply(n, handler.status(None).to_json()),
                 // All other commands were answered.
                 Some(_) | None => {}
             }

@@ -196,7 +196,7 @@ async fn apply(
 async fn is_stopping(node: &NodeContext, member: &NodeInfo) -> Result<bool, PeerError> {
     let mut peer = PeerClient::connect(&node.security, &member.address, REQUEST_TIMEOUT).await?;
     match peer.status(Duration::ZERO).await {
-        Ok(status) => Ok(status.is_some_and(|it| it["node"]["state"] == State::Draining.name())),
+        Ok(status) => Ok(status.is_some_and(|it| it.node.is(State::Draining))),
         // It was away when this node was added, and may learn of that only from the log.
         Err(reason) if reason.is_not_trusted() => Ok(false),
         Err(reason) => Err(reason),

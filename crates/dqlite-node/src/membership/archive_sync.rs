@@ -85,7 +85,7 @@ async fn place_of(node: &NodeContext, address: &str) -> Option<String> {
         .await
         .ok()?;
     let status = peer.status(Duration::ZERO).await.ok()??;
-    Some(status["archive"]["own"].as_str()?.to_owned())
+    status.archive.own
 }
 
 /// Returns false if the step must be repeated. A full or failing disk is reported elsewhere.

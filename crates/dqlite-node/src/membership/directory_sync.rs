@@ -10,7 +10,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::node_context::NodeContext;
-use crate::peer::client::PeerClient;
+use crate::peer::client::{PeerClient, PeerError};
 use crate::time::until_next;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -43,8 +43,8 @@ pub(crate) async fn run(node: Arc<NodeContext>) {
                 continue;
             }
             let mut pause = RETRY_DELAY;
-            if let Some(answer) = ask(&node, member).await {
-                directories.extend(answer.as_str().map(|path| (member.id, path.to_owned())));
+            if let Ok(path) = ask(&node, member).await {
+                directories.extend(path.map(|path| (member.id, path)));
                 pause = ANSWER_LIFETIME;
             }
             next_questions.insert(member.id, Instant::now() + pause);
@@ -58,14 +58,9 @@ pub(crate) async fn run(node: Arc<NodeContext>) {
     }
 }
 
-/// Returns the member's directory, or null if its version does not tell.
-async fn ask(node: &NodeContext, member: &NodeInfo) -> Option<serde_json::Value> {
-    let connected = PeerClient::connect(&node.security, &member.address, ANSWER_TIMEOUT).await;
-    let status = connected
-        .ok()?
-        .status(Duration::ZERO)
-        .await
-        .ok()?
-        .unwrap_or_default();
-    Some(status["directories"][member.id.to_string()].clone())
+/// Returns the member's directory. An upstream node does not tell it.
+async fn ask(node: &NodeContext, member: &NodeInfo) -> Result<Option<String>, PeerError> {
+    let mut peer = PeerClient::connect(&node.security, &member.address, ANSWER_TIMEOUT).await?;
+    let status = peer.status(Duration::ZERO).await?;
+    Ok(status.and_then(|it| it.directories?.remove(&member.id)))
 }

@@ -7,9 +7,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dqlite_control::status::Status;
 use dqlite_proto::{NodeInfo, Role};
 use dqlite_raft::{Change, Error};
-use serde_json::Value;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -101,39 +101,32 @@ async fn ask(
     })
 }
 
-fn report(status: &Value, problem: &Problem) -> Report {
+fn report(status: &Status, problem: &Problem) -> Report {
+    let Some(disk) = status.disk_health() else {
+        return Report::Unfit;
+    };
+
     // Full disks are `ok` for a moment after each snapshot. Leadership would go round among them.
-    let room_bytes = status["disk"]["room_bytes"].as_u64().unwrap_or(u64::MAX);
     let is_no_better = match problem {
-        Problem::AlmostFull(_) => room_bytes < MIN_ROOM_BYTES,
-        Problem::Damaged(_) => status["disk"]["damaged_count"].as_u64() > Some(0),
+        Problem::AlmostFull(_) => disk.room_bytes.is_some_and(|room| room < MIN_ROOM_BYTES),
+        Problem::Damaged(_) => disk.damaged_count > 0,
         Problem::Refused { grows, room_bytes } => {
-            told_room_bytes(status, *grows) <= MIN_ROOM_BYTES.max(room_bytes.saturating_mul(2))
+            let told = if *grows {
+                disk.growth_bytes
+            } else {
+                disk.room_bytes
+            };
+            told.is_some_and(|told| told <= MIN_ROOM_BYTES.max(room_bytes.saturating_mul(2)))
         }
         _ => false,
     };
 
-    let has_passed = status["disk_test"]["took_ms"].is_number();
-    match (
-        status["disk"]["state"].as_str(),
-        status["raft"]["stored"].as_u64(),
-    ) {
-        (Some("ok"), _) if is_no_better => Report::Full,
-        (Some("ok"), Some(stored)) if has_passed => Report::Sound(stored),
-        (Some("full"), _) => Report::Full,
+    let has_passed = status.disk_test.is_some_and(|test| test.took_ms.is_some());
+    match (disk.state.as_str(), status.raft) {
+        ("ok", _) if is_no_better => Report::Full,
+        ("ok", Some(raft)) if has_passed => Report::Sound(raft.stored),
+        ("full", _) => Report::Full,
         _ => Report::Unfit,
-    }
-}
-
-/// The largest transaction of this kind that a voter admits.
-fn told_room_bytes(status: &Value, grows: bool) -> u64 {
-    let name = if grows { "growth_bytes" } else { "room_bytes" };
-    match status["disk"].get(name) {
-        // The file system has no size.
-        Some(Value::Null) => u64::MAX,
-        Some(bytes) => bytes.as_u64().unwrap_or(0),
-        // An earlier version does not tell.
-        None => 0,
     }
 }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dqlite_control::State;
+use dqlite_control::status::DiskHealth;
 use dqlite_proto::{Failure, FailureKind, NodeInfo, Request, Response, Role};
 use serde_json::json;
 use tokio::task::JoinSet;
@@ -187,10 +188,10 @@ async fn ask_others(node: &NodeContext, members: &[NodeInfo]) -> Others {
     let mut others = Others::default();
     for (id, leader, status) in asked.join_all().await.into_iter().flatten() {
         match status {
-            Some(status) if status["node"]["state"] == State::Draining.name() => {
+            Some(status) if status.node.is(State::Draining) => {
                 others.stopping.push(id);
             }
-            Some(status) if status["disk"]["state"] != "ok" => {}
+            Some(status) if !status.disk_health().is_some_and(DiskHealth::is_ok) => {}
             _ if leader == Some(node.id) => others.followers.push(id),
             _ => {}
         }

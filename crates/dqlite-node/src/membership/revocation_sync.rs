@@ -10,9 +10,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dqlite_control::State;
+use dqlite_control::status::Status;
 use dqlite_proto::{NodeInfo, Role};
-use serde::Deserialize as _;
-use serde_json::Value;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::timeout;
 
@@ -101,17 +100,18 @@ async fn ask_peers(node: &NodeContext, known: &[NodeInfo]) {
             continue;
         };
         // The address of a former member may belong to another cluster by now.
-        let cluster = status["node"]["cluster_id"].as_str();
+        let cluster = status.node.cluster_id.as_deref();
         let cluster = cluster.and_then(ClusterId::parse);
         if ClusterId::conflict(node.replica.affiliation.cluster(), cluster).is_none()
-            && let Ok(list) = RevocationList::deserialize(&status["revoked"]["changes"])
+            && let Some(revoked) = status.revoked
         {
+            let list = RevocationList::from_iter(revoked.changes);
             node.state.revocations.learn(&list);
         }
     }
 }
 
-async fn status_of(security: Security, address: String) -> Option<Value> {
+async fn status_of(security: Security, address: String) -> Option<Status> {
     let peer = PeerClient::connect(&security, &address, ANSWER_TIMEOUT).await;
     peer.ok()?.status(Duration::ZERO).await.ok()?
 }

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use dqlite_client::answered_in_tls;
 use dqlite_client::internal::connect_from;
+use dqlite_control::status::Status;
 use dqlite_proto::{
     AnyRequest, Code, Event, Failure, Limits, LogPosition, Metadata, NodeInfo, ProtocolError,
     Request, RequestKind, Response, Session, Violation, status_reply,
 };
 use dqlite_tls::{Facts, Tls, TlsError};
-use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -225,12 +225,12 @@ impl PeerClient {
         self.reply_within(self.limit + extra_time).await.map(Some)
     }
 
-    /// The status document of the node; `None` if it is an upstream node or too old to send one.
+    /// The status document of the node; `None` if it is an upstream node.
     /// Unless `commit_timeout` is zero, a leader first tries this long to commit an empty entry.
     pub(crate) async fn status(
         &mut self,
         commit_timeout: Duration,
-    ) -> Result<Option<Value>, PeerError> {
+    ) -> Result<Option<Status>, PeerError> {
         let commit_timeout_ms = milliseconds(commit_timeout);
         let request = AnyRequest::Status { commit_timeout_ms };
         let Some(reply) = self.call_if_supported(&request, commit_timeout).await? else {

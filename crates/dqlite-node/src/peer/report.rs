@@ -2,15 +2,14 @@
 
 use std::time::Duration;
 
+use dqlite_control::status::Raft;
 use dqlite_proto::NodeInfo;
-use serde::Deserialize as _;
-use serde_json::Value;
 
 use super::client::{PeerClient, PeerError};
 use super::cluster_id::ClusterId;
 use crate::config::address::canonical;
 
-/// Upstream and earlier nodes tell only their leader and their members.
+/// Upstream nodes tell only their leader and their members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Report {
     /// Its id and its advertised address.
@@ -34,17 +33,21 @@ pub(crate) struct Log {
 
 impl Report {
     pub(crate) async fn ask(peer: &mut PeerClient) -> Result<Self, PeerError> {
-        let status = peer.status(Duration::ZERO).await?.unwrap_or_default();
-        let text = |name| status["node"].get(name).and_then(Value::as_str);
-        let id = text("id").and_then(|id| id.parse().ok());
-        Ok(Self {
-            node: id.zip(text("address").map(str::to_owned)),
-            cluster: text("cluster_id").and_then(ClusterId::parse),
+        let status = peer.status(Duration::ZERO).await?;
+        let mut report = Self {
             leader: peer.leader().await?,
             members: peer.members().await?,
-            log: Log::of(&status["raft"]),
-            extensions: Vec::deserialize(&status["node"]["extensions"]).unwrap_or_default(),
-        })
+            ..Self::default()
+        };
+
+        if let Some(status) = status {
+            let node = status.node;
+            report.node = Some((node.id, node.address));
+            report.cluster = node.cluster_id.as_deref().and_then(ClusterId::parse);
+            report.log = status.raft.map(Log::of);
+            report.extensions = node.extensions;
+        }
+        Ok(report)
     }
 
     /// Returns true if its members include this node.
@@ -71,12 +74,11 @@ impl Report {
 }
 
 impl Log {
-    fn of(raft: &Value) -> Option<Self> {
-        let committed = raft["committed"].as_u64()?;
-        Some(Self {
-            term: raft["term"].as_u64()?,
-            committed,
-            end: raft["stored"].as_u64()?.max(committed),
-        })
+    fn of(raft: Raft) -> Self {
+        Self {
+            term: raft.term,
+            committed: raft.committed,
+            end: raft.stored.max(raft.committed),
+        }
     }
 }

@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use dqlite_control::status::Reads;
 use dqlite_raft::{Raft, boot_time};
-use serde_json::{Value, json};
 
 use crate::time::micros;
 
@@ -30,22 +30,22 @@ impl ReadCounters {
     }
 
     /// The part `reads` of the status document.
-    pub(crate) fn to_json(&self, raft: &Raft) -> Value {
+    pub(crate) fn describe(&self, raft: &Raft) -> Reads {
         let permits = raft.permit_statistics();
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        json!({
-            "leader": count(&self.leader),
-            "local": count(&self.local),
-            "fresh": count(&self.fresh),
-            "without_permit": count(&self.without_permit),
-            "waits": count(&self.waits),
-            "wait_us": count(&self.wait_us),
-            "refusals": count(&self.refusals),
-            "has_permit": raft.status().permit_at(boot_time()).is_some(),
-            "permit_holder_count": permits.holders.len(),
-            "permit_holders": permits.holders,
-            "commit_waits": permits.commit_waits,
-            "commit_wait_us": micros(permits.commit_wait_time),
-        })
+        Reads {
+            leader: count(&self.leader),
+            local: count(&self.local),
+            fresh: count(&self.fresh),
+            without_permit: count(&self.without_permit),
+            waits: count(&self.waits),
+            wait_us: count(&self.wait_us),
+            refusals: count(&self.refusals),
+            has_permit: raft.status().permit_at(boot_time()).is_some(),
+            permit_holder_count: permits.holders.len(),
+            permit_holders: permits.holders,
+            commit_waits: permits.commit_waits,
+            commit_wait_us: micros(permits.commit_wait_time),
+        }
     }
 }

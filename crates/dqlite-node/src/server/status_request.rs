@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
+use dqlite_control::status::{Commit, DiskTest};
 use dqlite_proto::{Response, status_reply};
 use dqlite_raft::Status;
-use serde_json::{Value, json};
 
 use super::Shared;
 use super::permission::Permission;
@@ -24,34 +24,29 @@ pub(super) fn answer(
     commit_timeout: Duration,
     permission: &Permission,
 ) -> Response {
-    let trial = replica
-        .filter(|_| !commit_timeout.is_zero())
-        .map(|replica| {
-            if replica.raft.status().is_elected() {
-                (
-                    "commit",
-                    commit(replica, commit_timeout.min(MAX_COMMIT_TIMEOUT)),
-                )
-            } else {
-                (
-                    "disk_test",
-                    test_disk(replica, commit_timeout.min(MAX_TEST_TIMEOUT)),
-                )
-            }
-        });
-    let mut document = status_document::document(&shared.state, &shared.security, replica);
-    if !permission.administers() {
-        document = status_document::public_part(&document);
-        if permission.may_read_all() {
-            document["revoked"]["changes"] = json!(shared.state.revocations.list());
+    // The trial comes first, so that the document shows its effect.
+    let (mut committed, mut tested) = (None, None);
+    if let Some(replica) = replica.filter(|_| !commit_timeout.is_zero()) {
+        if replica.raft.status().is_elected() {
+            committed = Some(commit(replica, commit_timeout.min(MAX_COMMIT_TIMEOUT)));
+        } else {
+            tested = Some(test_disk(replica, commit_timeout.min(MAX_TEST_TIMEOUT)));
         }
     }
-    document.extend(trial.map(|(name, result)| (name.to_owned(), result)));
-    status_reply::encode(Value::Object(document).to_string())
+
+    let mut status = status_document::document(&shared.state, &shared.security, replica);
+    (status.commit, status.disk_test) = (committed, tested);
+
+    let json = if permission.administers() {
+        status.to_json()
+    } else {
+        status.public_json(permission.may_read_all())
+    };
+    status_reply::encode(json.to_string())
 }
 
 /// Commits an empty entry, and describes the result.
-fn commit(replica: &Replica, timeout: Duration) -> Value {
+fn commit(replica: &Replica, timeout: Duration) -> Commit {
     let (begun, before) = (Instant::now(), replica.raft.status().committed);
     let error = match replica.barrier_within(timeout) {
         Some(Ok(())) => {
@@ -63,11 +58,15 @@ fn commit(replica: &Replica, timeout: Duration) -> Value {
         Some(Err(error)) => Some(error.to_string()),
         None => Some(format!("no commit within {} ms", timeout.as_millis())),
     };
-    json!({ "took_ms": begun.elapsed().as_secs_f64() * 1e3, "error": error })
+    Commit {
+        took_ms: begun.elapsed().as_secs_f64() * 1e3,
+        error,
+    }
 }
 
-/// `took_ms` is null if the test has failed, or has not ended in time.
-fn test_disk(replica: &Replica, timeout: Duration) -> Value {
+fn test_disk(replica: &Replica, timeout: Duration) -> DiskTest {
     let took = replica.disk.test(timeout);
-    json!({ "took_ms": took.map(|took| took.as_secs_f64() * 1e3) })
+    DiskTest {
+        took_ms: took.map(|took| took.as_secs_f64() * 1e3),
+    }
 }

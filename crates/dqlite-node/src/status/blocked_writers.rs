@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dqlite_health::{describe_progress, describe_session};
-use serde_json::{Value, json};
+use dqlite_control::status::Blocked;
+use dqlite_health::describe_progress;
 use tokio::time::sleep;
 
 use super::node_state::NodeState;
@@ -14,10 +14,11 @@ use crate::time::until_next;
 const INTERVAL: Duration = Duration::from_secs(1);
 const MAX_LOGGED_CHARS: usize = 100;
 
-pub(crate) fn describe(state: &NodeState) -> Value {
-    let describe = |it: &Blocker| {
-        let (waited, holder) = (it.waited.as_secs_f64(), describe_session(&it.holder));
-        json!({ "waited_s": waited, "holder": holder, "text": text(it) })
+pub(crate) fn describe(state: &NodeState) -> Vec<Blocked> {
+    let describe = |it: &Blocker| Blocked {
+        text: text(it),
+        waited_s: it.waited.as_secs_f64(),
+        holder: it.holder.clone().into(),
     };
     state.sessions.blockers().iter().map(describe).collect()
 }

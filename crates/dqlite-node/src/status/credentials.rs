@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime};
 
+use dqlite_control::status::Credential;
 use dqlite_tls::{Holder, Revocations as _};
 use parking_lot::Mutex;
-use serde_json::{Value, json};
 
 use crate::revocation_list::RevokedNames;
 
@@ -95,18 +95,18 @@ impl Credentials {
         warnings
     }
 
-    pub(crate) fn to_json(&self, revoked: &RevokedNames) -> Value {
+    pub(crate) fn describe(&self, revoked: &RevokedNames) -> Vec<Credential> {
         let describe = |seen: &Seen| {
             let facts = &seen.holder.facts;
-            json!({
-                "name": facts.shown_name(),
-                "subject": facts.subject,
-                "names": facts.names,
-                "limited": seen.holder.is_credential,
-                "not_after": facts.not_after,
-                "in_use": seen.is_in_use(revoked),
-                "warning": seen.warning(revoked),
-            })
+            Credential {
+                name: facts.shown_name().to_owned(),
+                subject: facts.subject.clone(),
+                names: facts.names.clone(),
+                limited: seen.holder.is_credential,
+                not_after: facts.not_after,
+                in_use: seen.is_in_use(revoked),
+                warning: seen.warning(revoked),
+            }
         };
 
         // If there are too many, the alert needs those in use that expire first.

@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use dqlite_archive::Archiver;
+use dqlite_control::status::{CopyProgress, DiskUsage, Leader, Member, Node, Status};
 use dqlite_control::{FromNode, Missing, Refusal, RoleChange, State};
 use dqlite_proto::{Metadata, NodeInfo, Role};
 use parking_lot::{Mutex, MutexGuard};
@@ -48,8 +49,8 @@ pub(crate) struct NodeState {
     fields: Mutex<StateFields>,
     history: Mutex<RecentEvents>,
     tls_failure_logged: Mutex<Option<Instant>>,
-    /// The last measurement of the data directory; null before the first.
-    disk_usage: Mutex<Value>,
+    /// The last measurement of the data directory.
+    disk_usage: Mutex<Option<DiskUsage>>,
     /// True if the node leaves the cluster when it stops.
     pub(crate) is_elastic: AtomicBool,
     pub(crate) sessions: Sessions,
@@ -95,8 +96,8 @@ struct StateFields {
     admin: Option<String>,
     /// The last contact with each member; only known while this node leads.
     health: HashMap<u64, LastContact>,
-    /// The copy of another member's data that is running; null if there is none.
-    copy: Value,
+    /// The copy of another member's data that is running.
+    copy: Option<CopyProgress>,
     /// The state that the node enters when the copy has ended.
     after_copy: Option<(State, String, Vec<Missing>)>,
 }
@@ -131,7 +132,7 @@ impl NodeState {
             unix: None,
             admin: None,
             health: HashMap::new(),
-            copy: Value::Null,
+            copy: None,
             after_copy: None,
         };
         Self {
@@ -276,10 +277,10 @@ impl NodeState {
 
     /// Stores how far the copy of the leader's data is, in words and numbers, or that it has ended.
     /// The node counts as joining meanwhile.
-    pub(crate) fn set_copy(&self, progress: Option<(String, Value)>) {
+    pub(crate) fn set_copy(&self, progress: Option<(String, CopyProgress)>) {
         let mut fields = self.fields.lock();
         let Some((text, numbers)) = progress else {
-            fields.copy = Value::Null;
+            fields.copy = None;
             if let Some((state, why, missing)) = fields.after_copy.take() {
                 self.change_state(fields, state, &why, missing);
             }
@@ -287,15 +288,15 @@ impl NodeState {
         };
         let before = (fields.state, fields.why.clone(), fields.missing.clone());
         fields.after_copy.get_or_insert(before);
-        fields.copy = numbers;
+        fields.copy = Some(numbers);
         self.change_state(fields, State::Joining, &text, Vec::new());
     }
 
-    pub(crate) fn set_disk_usage(&self, usage: Value) {
-        *self.disk_usage.lock() = usage;
+    pub(crate) fn set_disk_usage(&self, usage: DiskUsage) {
+        *self.disk_usage.lock() = Some(usage);
     }
 
-    pub(crate) fn disk_usage(&self) -> Value {
+    pub(crate) fn disk_usage(&self) -> Option<DiskUsage> {
         self.disk_usage.lock().clone()
     }
 
@@ -460,47 +461,38 @@ impl NodeState {
             .then(|| fields.leader_seen.elapsed())
     }
 
-    /// The state, with the names of the status document.
-    pub(crate) fn to_json(&self) -> Map<String, Value> {
+    /// Fills in the node, the leader and the members, all of the same instant.
+    pub(crate) fn describe(&self, status: &mut Status) {
         let fields = self.fields.lock();
-        let sight = |member: &NodeInfo| fields.health.get(&member.id);
-        let members = fields.members.iter();
-        let members: Vec<Value> = members.map(|one| member(one, sight(one))).collect();
-        let missing: Vec<Value> = fields.missing.iter().map(|one| json!(one)).collect();
-        let leader =
-            |(id, address): &(u64, String)| json!({ "id": id.to_string(), "address": address });
-        let node = json!({
-            "id": fields.id.to_string(),
-            "id_hex": format!("{:#x}", fields.id),
-            "address": fields.address,
-            "bind": fields.bind,
-            "unix_socket": fields.unix,
-            "admin": fields.admin,
-            "version": env!("CARGO_PKG_VERSION"),
-            "build": self.build,
-            "state": fields.state.name(),
-            "since_s": fields.since.elapsed().as_secs_f64(),
-            "why": fields.why,
-            "missing": missing,
-            "copy": fields.copy,
-            "role": fields.role.map(Role::name),
-            "elastic": self.is_elastic.load(Ordering::Relaxed),
-            "pid": std::process::id(),
-            "uptime_s": self.started.elapsed().as_secs_f64(),
-            "started_s": Duration::from_millis(self.started_ms).as_secs_f64(),
-            "pause_max_s": fields.last_beat.map(|(pause, _)| pause.as_secs_f64()),
-            "leader_changes": fields.leader_changes,
-            "leaderless_s": fields.leaderless_in_total().as_secs_f64(),
-        });
-        let mut known = Map::new();
-        known.insert("node".to_owned(), node);
-        known.insert("engine".to_owned(), libdqlite());
-        known.insert(
-            "leader".to_owned(),
-            fields.leader.as_ref().map(leader).into(),
-        );
-        known.insert("members".to_owned(), members.into());
-        known
+        status.node = Node {
+            id: fields.id,
+            id_hex: format!("{:#x}", fields.id),
+            address: fields.address.clone(),
+            bind: fields.bind.clone(),
+            unix_socket: fields.unix.clone(),
+            admin: fields.admin.clone(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            build: self.build.to_owned(),
+            state: fields.state.name().to_owned(),
+            since_s: fields.since.elapsed().as_secs_f64(),
+            why: fields.why.clone(),
+            missing: fields.missing.clone(),
+            copy: fields.copy.clone(),
+            role: fields.role.map(|role| role.name().to_owned()),
+            elastic: self.is_elastic.load(Ordering::Relaxed),
+            pid: std::process::id(),
+            uptime_s: self.started.elapsed().as_secs_f64(),
+            started_s: Duration::from_millis(self.started_ms).as_secs_f64(),
+            pause_max_s: fields.last_beat.map(|(pause, _)| pause.as_secs_f64()),
+            leader_changes: fields.leader_changes,
+            leaderless_s: fields.leaderless_in_total().as_secs_f64(),
+            ..Node::default()
+        };
+
+        let leader = fields.leader.clone();
+        status.leader = leader.map(|(id, address)| Leader { id, address });
+        let describe = |one: &NodeInfo| member(one, fields.health.get(&one.id));
+        status.members = fields.members.iter().map(describe).collect();
     }
 }
 
@@ -511,21 +503,16 @@ impl StateFields {
     }
 }
 
-/// Libdqlite is a part of the executable.
-fn libdqlite() -> Value {
-    let path = std::env::current_exe().unwrap_or_default();
-    json!({ "version": dqlite_raft::VERSION, "path": path.to_string_lossy(), "missing": [] })
-}
-
 /// Fields that only the leader knows are null without a contact.
-fn member(member: &NodeInfo, sight: Option<&LastContact>) -> Value {
-    json!({
-        "id": member.id.to_string(),
-        "address": member.address,
-        "role": member.role.name(),
-        "online": sight.map(|sight| sight.is_online),
-        "last_contact_s": sight.map(|sight| sight.answered.elapsed().as_secs_f64()),
-        "failure_domain": sight.map(|sight| sight.metadata.failure_domain.to_string()),
-        "weight": sight.map(|sight| sight.metadata.weight),
-    })
+fn member(member: &NodeInfo, sight: Option<&LastContact>) -> Member {
+    Member {
+        id: member.id,
+        address: member.address.clone(),
+        role: member.role.name().to_owned(),
+        online: sight.map(|sight| sight.is_online),
+        last_contact_s: sight.map(|sight| sight.answered.elapsed().as_secs_f64()),
+        failure_domain: sight.map(|sight| sight.metadata.failure_domain),
+        weight: sight.map(|sight| sight.metadata.weight),
+        statistics: Map::new(),
+    }
 }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dqlite_client::name_patterns::canonical_name;
+use dqlite_control::status::Revoked;
 use dqlite_tls::Facts;
 use parking_lot::{Condvar, Mutex};
-use serde_json::{Value, json};
 use tokio::sync::Notify;
 
 use crate::revocation_list::{RevocationList, RevokedNames};
@@ -95,19 +95,20 @@ impl Revocations {
             .wait_while_for(&mut self.known.lock(), is_waiting, INFORMED_TIMEOUT);
     }
 
-    /// For the status document. With `digest`, a caller that may not see the names can still
-    /// compare the members.
-    pub(crate) fn to_json(&self) -> Value {
+    /// For the status document.
+    pub(crate) fn describe(&self) -> Revoked {
         let known = self.known.lock();
         let refused = &known.refused;
         let names: BTreeSet<_> = refused.of_option.iter().chain(&refused.of_list).collect();
-        let names: Vec<&str> = names.into_iter().map(String::as_str).collect();
-        json!({
-            "names": names,
-            "digest": format!("{:08x}", crc32fast::hash(names.join("\n").as_bytes())),
-            "replicated": known.list.revoked().count(),
-            "changes": known.list,
-        })
+        let names: Vec<String> = names.into_iter().cloned().collect();
+        let owned = |(name, changes): (&str, u32)| (name.to_owned(), changes);
+
+        Revoked {
+            digest: format!("{:08x}", crc32fast::hash(names.join("\n").as_bytes())),
+            names,
+            replicated: known.list.revoked().count(),
+            changes: known.list.entries().map(owned).collect(),
+        }
     }
 }
 

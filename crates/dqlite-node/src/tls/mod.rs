@@ -15,8 +15,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use dqlite_control::status::Certificates;
 use dqlite_tls::{Files, MinVersion, Peer, Secret, SecretSource, Tls, TlsError};
-use serde_json::{Value, json};
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
@@ -144,22 +144,20 @@ impl Security {
         Err(format!("its certificate is for {names}"))
     }
 
-    /// The current certificates for the status document; null without TLS.
-    pub(crate) fn described(&self) -> Value {
-        let Some(own) = &self.active else {
-            return Value::Null;
-        };
+    /// The current certificates for the status document; `None` without TLS.
+    pub(crate) fn described(&self) -> Option<Certificates> {
+        let own = self.active.as_ref()?;
         let identity = own.tls.identity();
         let facts = identity.own().cloned().unwrap_or_default();
         let ca = identity.signers().iter().map(|signer| signer.not_after);
-        json!({
-            "subject": facts.subject,
-            "names": facts.names,
-            "not_before": facts.not_before,
-            "not_after": facts.not_after,
-            "ca_not_after": ca.min(),
-            "from_secret": own.is_from_secret,
-            "loaded_ms": own.loaded_ms.load(Ordering::Relaxed),
+        Some(Certificates {
+            subject: facts.subject,
+            names: facts.names,
+            not_before: facts.not_before,
+            not_after: facts.not_after,
+            ca_not_after: ca.min(),
+            from_secret: own.is_from_secret,
+            loaded_ms: own.loaded_ms.load(Ordering::Relaxed),
         })
     }
 

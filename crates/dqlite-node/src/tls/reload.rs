@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use dqlite_tls::{Facts, Tls};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
 use super::Security;
@@ -46,7 +46,7 @@ pub(crate) fn reload(
         return Err(("no_tls", "this node speaks no TLS".to_owned()));
     }
     renew(security, true, state).map_err(|reason| ("tls_reload_failed", reason))?;
-    Ok(security.described())
+    Ok(json!(security.described()))
 }
 
 async fn watch(security: Security, interval: Duration, state: Arc<NodeState>) {
@@ -72,7 +72,7 @@ fn renew(security: &Security, forced: bool, state: &NodeState) -> Result<bool, S
     match security.renew(forced) {
         Ok(changed) => {
             if changed {
-                tracing::info!("TLS files are read again: {}", security.described());
+                tracing::info!("TLS files are read again: {}", json!(security.described()));
             }
             Ok(changed)
         }

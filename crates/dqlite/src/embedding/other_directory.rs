@@ -1,7 +1,6 @@
 //! Tells a wrong `data_dir` from a lost disk. In both cases the directory has no data, and a node
 //! would replace the member of this machine.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -9,19 +8,12 @@ use std::time::{Duration, Instant};
 use dqlite_client::admin::blocking::NodeConnection;
 use dqlite_client::{Address, Config};
 use dqlite_control::address::canonical;
-use serde::Deserialize;
+use dqlite_control::status::Status;
 
 use crate::checked_options::{CheckedOptions, stored_field};
 
 /// The other members are down at the first start of a cluster.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The part of a status document that matters here.
-#[derive(Deserialize)]
-struct Status {
-    /// The data directory of each member, by its id.
-    directories: BTreeMap<String, PathBuf>,
-}
 
 /// Returns the directory on this machine that has the member's data, if that is another one.
 pub(super) fn find(options: &CheckedOptions) -> Option<PathBuf> {
@@ -52,8 +44,10 @@ pub(super) fn find(options: &CheckedOptions) -> Option<PathBuf> {
     });
 
     // Other machines often have the same path, so the files there must be those of this member.
-    for (id, directory) in known.into_iter().flat_map(|status| status.directories) {
-        if is_of_member(&directory) && stored_field(&directory, "ID") == Some(id) {
+    let lists = known.into_iter().filter_map(|status| status.directories);
+    for (id, directory) in lists.flatten() {
+        let directory = PathBuf::from(directory);
+        if is_of_member(&directory) && stored_field(&directory, "ID") == Some(id.to_string()) {
             return Some(directory);
         }
     }

@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 
 use dqlite_client::admin::blocking::{Admin, NodeConnection};
 use dqlite_client::proto::AnyRequest;
-use dqlite_client::{Address, Config};
-use dqlite_control::{Role, State};
-use serde::Deserialize;
+use dqlite_client::{Address, Config, Role};
+use dqlite_control::State;
+use dqlite_control::status::{Member, Status};
 
 use crate::checked_options::CheckedOptions;
 
@@ -30,37 +30,8 @@ const MAX_LAG_ENTRIES: u64 = 100;
 pub(crate) struct Turn {
     /// Its first host is this machine's node.
     config: Config,
-    id: String,
+    id: u64,
     weight: u64,
-}
-
-/// The parts of a status document that matter here.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Status {
-    node: NodeStatus,
-    members: Vec<Member>,
-    raft: Option<Raft>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct NodeStatus {
-    id: String,
-    state: Option<State>,
-}
-
-#[derive(Debug, Deserialize)]
-struct Member {
-    id: String,
-    address: String,
-    role: Role,
-}
-
-#[derive(Clone, Copy, Debug, Deserialize)]
-struct Raft {
-    committed: u64,
-    stored: u64,
 }
 
 /// What another voter does.
@@ -85,15 +56,15 @@ impl Turn {
         let status = ask_status(&mut own.map_err(|error| error.to_string())?)?.unwrap_or_default();
         let turn = Self {
             config,
-            id: status.node.id.clone(),
+            id: status.node.id,
             weight: options.node.weight.into(),
         };
 
         // The cluster does not count on a node that knows no leader, or that has no vote.
         let (this, others): (Vec<_>, Vec<_>) = (status.members.iter())
-            .filter(|member| member.role == Role::Voter)
+            .filter(|member| member.is(Role::Voter))
             .partition(|member| member.id == turn.id);
-        if status.node.state != Some(State::Ready) || this.is_empty() {
+        if !status.node.is(State::Ready) || this.is_empty() {
             return Ok(turn);
         }
 
@@ -115,10 +86,7 @@ impl Turn {
     /// Lets another voter lead, if this node does.
     pub(crate) fn hand_over(&self) {
         let mut admin = Admin::new(&self.config);
-        if admin
-            .leader()
-            .is_ok_and(|leader| leader.id.to_string() == self.id)
-        {
+        if admin.leader().is_ok_and(|leader| leader.id == self.id) {
             // The node tries again when it stops. The only voter has no successor.
             let _kept = admin.transfer(None);
         }
@@ -194,11 +162,11 @@ fn ask_condition(config: &Config, voter: &Member, committed: u64) -> Option<Cond
         return Some(Condition::Ready);
     };
     let is_current = status.raft?.stored.saturating_add(MAX_LAG_ENTRIES) >= committed;
-    match status.node.state? {
-        State::Draining => Some(Condition::Restarting),
-        State::Ready if is_current && status.node.id == voter.id => Some(Condition::Ready),
-        _ => None,
+    if status.node.is(State::Draining) {
+        return Some(Condition::Restarting);
     }
+    let is_ready = status.node.is(State::Ready) && is_current && status.node.id == voter.id;
+    is_ready.then_some(Condition::Ready)
 }
 
 /// An upstream node has no status.

@@ -1,6 +1,6 @@
 //! `dqlite secret revoke`: lets the leader commit a revocation, and checks it on each member.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write as _};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -11,8 +11,8 @@ use dqlite_client::admin::blocking::NodeConnection;
 use dqlite_client::blocking::Admin;
 use dqlite_client::name_patterns::canonical_name;
 use dqlite_client::tls::{Facts, Holder};
+use dqlite_control::status::{Credential, Revoked, Status};
 use dqlite_health::SilenceKind;
-use serde::Deserialize;
 
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Failure, Result};
@@ -42,48 +42,8 @@ pub(crate) struct Revoke {
     cluster: ClusterArgs,
 }
 
-/// The fields of a status document that concern revocation.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct MemberStatus {
-    /// `None` for an older or upstream node.
-    revoked: Option<Revoked>,
-    credentials: Vec<SeenCredential>,
-    /// `None` without TLS.
-    tls: Option<serde_json::Value>,
-}
-
-#[derive(Debug, Deserialize)]
-struct Revoked {
-    names: Vec<String>,
-}
-
-#[derive(Debug, Deserialize, PartialEq, Eq, PartialOrd, Ord)]
-struct SeenCredential {
-    subject: String,
-    names: Vec<String>,
-    not_after: i64,
-    #[serde(default)]
-    limited: bool,
-}
-
-impl SeenCredential {
-    fn holder(&self) -> Holder {
-        let facts = Facts {
-            subject: self.subject.clone(),
-            names: self.names.clone(),
-            not_after: self.not_after,
-            ..Facts::default()
-        };
-        Holder {
-            facts,
-            is_credential: self.limited,
-        }
-    }
-}
-
 /// A member's address, and its answer.
-type MemberReply = (String, Result<MemberStatus>);
+type MemberReply = (String, Result<Status>);
 
 impl Revoke {
     /// The status is 1 if a member that answers does not follow the change, or refuses the check.
@@ -112,9 +72,9 @@ impl Revoke {
         self.report_members(&answers)
     }
 
-    fn check_is_revoked(&self, leader: &MemberStatus) -> Result<()> {
+    fn check_is_revoked(&self, leader: &Status) -> Result<()> {
         // An older leader gives its own error.
-        let Some(Revoked { names }) = &leader.revoked else {
+        let Some(Revoked { names, .. }) = &leader.revoked else {
             return Ok(());
         };
         if names.contains(&self.name) {
@@ -147,7 +107,7 @@ impl Revoke {
     }
 
     /// `None` if the member is too old for revocations.
-    fn is_followed(&self, status: &MemberStatus) -> Option<bool> {
+    fn is_followed(&self, status: &Status) -> Option<bool> {
         let is_revoked = status.revoked.as_ref()?.names.contains(&self.name);
         Some(is_revoked != self.undo)
     }
@@ -155,8 +115,11 @@ impl Revoke {
     /// The credentials with this name that a member has seen since its start.
     fn matches(&self, answers: &[MemberReply]) -> Vec<Holder> {
         // Several members may have seen one certificate.
-        let seen: BTreeSet<_> = statuses(answers).flat_map(|it| &it.credentials).collect();
-        let holders = seen.into_iter().map(SeenCredential::holder);
+        let mut seen = BTreeMap::new();
+        for it in statuses(answers).flat_map(|status| &status.credentials) {
+            seen.insert((&it.subject, &it.names, it.not_after), it);
+        }
+        let holders = seen.into_values().map(holder);
         holders.filter(|it| it.is_named(&self.name)).collect()
     }
 
@@ -240,7 +203,7 @@ impl Revoke {
         Ok(exit)
     }
 
-    fn problem(&self, status: &MemberStatus) -> Option<&'static str> {
+    fn problem(&self, status: &Status) -> Option<&'static str> {
         match (self.is_followed(status), self.undo) {
             (Some(true), false) if status.tls.is_none() => {
                 Some("has no TLS, so it accepts everybody")
@@ -256,6 +219,19 @@ impl Revoke {
     }
 }
 
+fn holder(credential: &Credential) -> Holder {
+    let facts = Facts {
+        subject: credential.subject.clone(),
+        names: credential.names.clone(),
+        not_after: credential.not_after,
+        ..Facts::default()
+    };
+    Holder {
+        facts,
+        is_credential: credential.limited,
+    }
+}
+
 /// What tells apart certificates that are shown under one name.
 fn details(facts: &Facts) -> String {
     let seconds = u64::try_from(facts.not_after).unwrap_or(0);
@@ -267,7 +243,7 @@ fn details(facts: &Facts) -> String {
     }
 }
 
-fn statuses(answers: &[MemberReply]) -> impl Iterator<Item = &MemberStatus> {
+fn statuses(answers: &[MemberReply]) -> impl Iterator<Item = &Status> {
     answers.iter().filter_map(|(_, it)| it.as_ref().ok())
 }
 
@@ -277,13 +253,21 @@ fn is_refusal(failure: &Failure) -> bool {
     error.is_none_or(|it| silence_kind(it) == SilenceKind::Refusing)
 }
 
-fn status_of(config: &Config, address: &str) -> Result<MemberStatus> {
+fn status_of(config: &Config, address: &str) -> Result<Status> {
     let deadline = Instant::now() + ANSWER_TIMEOUT;
     let mut node = NodeConnection::open(config, &way_to(&config.hosts, address)?, deadline)?;
-    match node.status(Duration::ZERO, deadline)? {
-        Some(document) => Ok(serde_json::from_str(&document)?),
-        None => Ok(MemberStatus::default()),
+    // An upstream node has no status, and revokes nothing.
+    let Some(document) = node.status(Duration::ZERO, deadline)? else {
+        return Ok(Status::default());
+    };
+
+    let status: Status = serde_json::from_str(&document)?;
+    if status.is_public_part() {
+        return Err(Failure::failed(
+            "only an administrator sees the revoked names",
+        ));
     }
+    Ok(status)
 }
 
 fn warn(text: &str) -> io::Result<()> {

@@ -14,7 +14,7 @@ const MAX_GIVEN_UP: usize = 16;
 const ALL_PLACES: &str = "";
 
 /// Folders or URLs, without their options.
-#[derive(Clone, Debug, Default, serde::Serialize)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct ArchivePlaces {
     /// That of this node's option `archive`.
     pub(crate) own: Option<String>,
@@ -24,7 +24,6 @@ pub(crate) struct ArchivePlaces {
     /// the time of `dqlite archive forget`, or that of the first record.
     pub(crate) given_up: BTreeMap<String, i64>,
     /// At that time, the cluster had not been archived since it had left its former address.
-    #[serde(skip)]
     pub(crate) awaits_archive: bool,
 }
 

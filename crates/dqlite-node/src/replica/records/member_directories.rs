@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 
 use dqlite_client::internal::whole_file::{self, Limit};
 use parking_lot::Mutex;
-use serde_json::Value;
 
 use crate::storage::data_dir::write_unsynced;
 
@@ -46,10 +45,5 @@ impl MemberDirectories {
         if let Err(error) = write_unsynced(&self.file, &text) {
             tracing::debug!("cannot write {}: {error}", self.file.display());
         }
-    }
-
-    pub(crate) fn to_json(&self) -> Value {
-        let known = self.get().into_iter();
-        known.map(|(id, path)| (id.to_string(), path)).collect()
     }
 }

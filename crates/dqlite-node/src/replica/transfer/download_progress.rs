@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use serde_json::json;
+use dqlite_control::status::CopyProgress;
 
 use crate::status::node_state::NodeState;
 
@@ -71,12 +71,12 @@ impl<'a> Progress<'a> {
             self.logged = self.reported;
             tracing::info!("{text}");
         }
-        let copy = json!({
-            "source": source,
-            "received_bytes": self.received,
-            "total_bytes": self.total,
-            "left_s": left,
-        });
+        let copy = CopyProgress {
+            source: source.to_owned(),
+            received_bytes: self.received,
+            total_bytes: self.total,
+            left_s: left,
+        };
         self.state.set_copy(Some((text, copy)));
     }
 }
