@@ -71,7 +71,7 @@ def test_values_arrive_as_they_are_meant(load, sql, name, content, rows, message
         ("a.csv", b"v\r\na\r\n\xa35\r\n", "line 3: the text is not UTF-8"),
         ("a.jsonl", b'{"v": 1}\n{"v": "\xa35"}', "line 2: the text is not UTF-8"),
         ("a.sql", b"CREATE TABLE t (v);\n-- \xa35", "such as --encoding windows-1252"),
-        ("a.csv", "имя\nАда\n".encode("utf-16-le"), "--encoding utf-16le"),
+        ("a.csv", "имя\n".encode("utf-16-le"), "--encoding utf-16le"),
         ("a.csv", "v\n1\n".encode("utf-16-be"), "utf-16be"),
         ("a.csv", "v\n1\n".encode("utf-32"), "UTF-32"),
     ],

@@ -19,11 +19,11 @@ pub(super) fn encoding_of(input: &Input, name: Option<&str>) -> Result<&'static 
 
     let is_confirmed = named == Some(UTF_8) && encoding == UTF_8;
     if has_wide_characters(&start) && !is_confirmed {
-        return Err(Failure::damaged(format!(
-            "{input}: line 1: the text has NUL characters. If it is UTF-16 without a byte order \
-             mark, add --encoding utf-16le or utf-16be. If it is UTF-32, save it as UTF-8. If \
-             they belong to its values, add --encoding utf-8"
-        )));
+        return Err(Failure::damaged(
+            "line 1: the text has NUL characters. If it is UTF-16 without a byte order mark, add \
+             --encoding utf-16le or utf-16be. If it is UTF-32, save it as UTF-8. If they belong to \
+             its values, add --encoding utf-8",
+        ));
     }
     Ok(encoding)
 }

@@ -34,7 +34,7 @@ impl<'a> JsonFile<'a> {
         existing: &[TargetColumn],
         progress: &mut Progress,
     ) -> Result<Self> {
-        let encoding = decode::encoding_of(input, options.encoding.as_deref())?;
+        let encoding = decode::encoding_of(input, options.encoding.as_deref()).context(input)?;
         let (mut names, mut positions) = (Vec::new(), HashMap::new());
         progress.begin("reading", Unit::Bytes, input.bytes);
         let (mut infinite_texts, mut keys_bytes) = (0, 0);

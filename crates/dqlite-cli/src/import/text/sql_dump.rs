@@ -78,7 +78,7 @@ pub(crate) fn each_statement(
     progress: &mut Progress,
     run: impl FnMut(u64, &str) -> Result<()>,
 ) -> Result<()> {
-    let encoding = decode::encoding_of(input, options.encoding.as_deref())?;
+    let encoding = decode::encoding_of(input, options.encoding.as_deref()).context(input)?;
     let reader = TextReader::open(input, encoding)?;
     let on_read = |bytes| progress.add(bytes as u64);
     split(input, reader, ItemLimit::find(), on_read, run)
