@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dqlite_client::admin::NodeView;
+use dqlite_control::status::{Raft, Status};
 use dqlite_proto::{Metadata, NodeInfo};
 
-use super::report::{Raft, Report};
 use dqlite_control::address::canonical;
 
 /// The answers of all known nodes.
@@ -32,7 +32,7 @@ pub struct Answer {
     /// How long it took to answer.
     pub took: Duration,
     /// `None` for an upstream node.
-    pub report: Option<Report>,
+    pub report: Option<Status>,
 }
 
 /// Why there is no answer from an address.

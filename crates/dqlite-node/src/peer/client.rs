@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use dqlite_client::internal::answered_in_tls;
 use dqlite_client::internal::connect_from;
+use dqlite_control::status::Status;
 use dqlite_proto::{
     Code, Event, Failure, Limits, LogPosition, Metadata, NodeInfo, ProtocolError, Request,
     RequestKind, Response, Session, Violation, status_reply,
 };
 use dqlite_tls::{Facts, Tls, TlsError};
-use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -230,7 +230,7 @@ impl PeerClient {
     pub(crate) async fn status(
         &mut self,
         commit_timeout: Duration,
-    ) -> Result<Option<Value>, PeerError> {
+    ) -> Result<Option<Status>, PeerError> {
         let commit_timeout_ms = milliseconds(commit_timeout);
         let request = Request::Status { commit_timeout_ms };
         let Some(reply) = self.call_if_supported(&request, commit_timeout).await? else {

@@ -1,6 +1,6 @@
 //! `dqlite secret revoke`: lets the leader commit a revocation, and checks it on each member.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write as _};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -12,8 +12,8 @@ use dqlite_client::blocking::Admin;
 use dqlite_client::internal::name_patterns::canonical_name;
 use dqlite_client::tls::Facts;
 use dqlite_client::tls::internal::Holder;
+use dqlite_control::status::{Credential, Revoked, Status};
 use dqlite_health::SilenceKind;
-use serde::Deserialize;
 
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Failure, Result};
@@ -43,48 +43,8 @@ pub(crate) struct Revoke {
     cluster: ClusterArgs,
 }
 
-/// The fields of a status document that concern revocation.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct MemberStatus {
-    /// `None` for an upstream node.
-    revoked: Option<Revoked>,
-    credentials: Vec<SeenCredential>,
-    /// `None` without TLS.
-    tls: Option<serde_json::Value>,
-}
-
-#[derive(Debug, Deserialize)]
-struct Revoked {
-    names: Vec<String>,
-}
-
-#[derive(Debug, Deserialize, PartialEq, Eq, PartialOrd, Ord)]
-struct SeenCredential {
-    subject: String,
-    names: Vec<String>,
-    not_after: i64,
-    #[serde(default)]
-    limited: bool,
-}
-
-impl SeenCredential {
-    fn holder(&self) -> Holder {
-        let facts = Facts {
-            subject: self.subject.clone(),
-            names: self.names.clone(),
-            not_after: self.not_after,
-            ..Facts::default()
-        };
-        Holder {
-            facts,
-            is_credential: self.limited,
-        }
-    }
-}
-
 /// A member's address, and its answer.
-type MemberReply = (String, Result<MemberStatus>);
+type MemberReply = (String, Result<Status>);
 
 impl Revoke {
     /// The status is 1 if a member that answers does not follow the change, or refuses the check.
@@ -113,9 +73,9 @@ impl Revoke {
         self.report_members(&answers)
     }
 
-    fn check_is_revoked(&self, leader: &MemberStatus) -> Result<()> {
+    fn check_is_revoked(&self, leader: &Status) -> Result<()> {
         // An upstream leader gives its own error.
-        let Some(Revoked { names }) = &leader.revoked else {
+        let Some(Revoked { names, .. }) = &leader.revoked else {
             return Ok(());
         };
         if names.contains(&self.name) {
@@ -148,7 +108,7 @@ impl Revoke {
     }
 
     /// `None` for an upstream member.
-    fn is_followed(&self, status: &MemberStatus) -> Option<bool> {
+    fn is_followed(&self, status: &Status) -> Option<bool> {
         let is_revoked = status.revoked.as_ref()?.names.contains(&self.name);
         Some(is_revoked != self.undo)
     }
@@ -156,8 +116,11 @@ impl Revoke {
     /// The credentials with this name that a member has seen since its start.
     fn matches(&self, answers: &[MemberReply]) -> Vec<Holder> {
         // Several members may have seen one certificate.
-        let seen: BTreeSet<_> = statuses(answers).flat_map(|it| &it.credentials).collect();
-        let holders = seen.into_iter().map(SeenCredential::holder);
+        let mut seen = BTreeMap::new();
+        for it in statuses(answers).flat_map(|status| &status.credentials) {
+            seen.insert((&it.subject, &it.names, it.not_after), it);
+        }
+        let holders = seen.into_values().map(holder);
         holders.filter(|it| it.is_named(&self.name)).collect()
     }
 
@@ -241,7 +204,7 @@ impl Revoke {
         Ok(exit)
     }
 
-    fn problem(&self, status: &MemberStatus) -> Option<&'static str> {
+    fn problem(&self, status: &Status) -> Option<&'static str> {
         match (self.is_followed(status), self.undo) {
             (Some(true), false) if status.tls.is_none() => {
                 Some("has no TLS, so it accepts everybody")
@@ -251,6 +214,19 @@ impl Revoke {
             (Some(false), true) => Some("still refuses the name; check its option tls_revoked"),
             (None, false) => Some("is an upstream node, and still accepts the name; upgrade it"),
         }
+    }
+}
+
+fn holder(credential: &Credential) -> Holder {
+    let facts = Facts {
+        subject: credential.subject.clone(),
+        names: credential.names.clone(),
+        not_after: credential.not_after,
+        ..Facts::default()
+    };
+    Holder {
+        facts,
+        is_credential: credential.limited,
     }
 }
 
@@ -265,7 +241,7 @@ fn details(facts: &Facts) -> String {
     }
 }
 
-fn statuses(answers: &[MemberReply]) -> impl Iterator<Item = &MemberStatus> {
+fn statuses(answers: &[MemberReply]) -> impl Iterator<Item = &Status> {
     answers.iter().filter_map(|(_, it)| it.as_ref().ok())
 }
 
@@ -275,13 +251,21 @@ fn is_refusal(failure: &Failure) -> bool {
     error.is_none_or(|it| silence_kind(it) == SilenceKind::Refusing)
 }
 
-fn status_of(config: &Config, address: &str) -> Result<MemberStatus> {
+fn status_of(config: &Config, address: &str) -> Result<Status> {
     let deadline = Instant::now() + ANSWER_TIMEOUT;
     let mut node = NodeConnection::open(config, &way_to(&config.hosts, address)?, deadline)?;
-    match node.status(Duration::ZERO, deadline)? {
-        Some(document) => Ok(serde_json::from_str(&document)?),
-        None => Ok(MemberStatus::default()),
+    // An upstream node has no status, and revokes nothing.
+    let Some(document) = node.status(Duration::ZERO, deadline)? else {
+        return Ok(Status::default());
+    };
+
+    let status: Status = serde_json::from_str(&document)?;
+    if status.is_public_part() {
+        return Err(Failure::failed(
+            "only an administrator sees the revoked names",
+        ));
     }
+    Ok(status)
 }
 
 fn warn(text: &str) -> io::Result<()> {
