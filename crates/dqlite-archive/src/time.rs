@@ -73,8 +73,11 @@ fn iso_8601(text: &str) -> Option<Timestamp> {
 }
 
 fn rfc_2822(text: &str) -> Option<Timestamp> {
-    // The standard takes a name that it does not know, such as CET, for UTC.
-    if !text.contains(['+', '-']) && !text.ends_with(" GMT") {
+    // The standard takes a name that it does not know, such as CET, for UTC. It ignores a comment
+    // after the zone, as in `CET (UTC+1)`.
+    let before_comment = text.split('(').next()?;
+    let zone = before_comment.split_whitespace().last()?;
+    if !zone.starts_with(['+', '-']) && zone != "GMT" {
         return None;
     }
     rfc2822::DateTimeParser::new().parse_timestamp(text).ok()
@@ -99,6 +102,7 @@ mod tests {
             "2026-03-01 09:30:00 -05:00",
             "2026-03-01 14:30:00 +0000 UTC",
             "Sun, 01 Mar 2026 15:30:00 +0100",
+            "Sun, 01 Mar 2026 15:30:00 +0100 (CET)",
             "Sun, 01 Mar 2026 14:30:00 GMT",
             "01/Mar/2026:07:30:00 -0700",
             "@1772375400",
@@ -121,6 +125,7 @@ mod tests {
         }
         assert_eq!(read("Sun, 01 Mar 2026 15:30:00 CET"), None);
         assert_eq!(read("Sun, 01 Mar 2026 15:30:00 GMT+1"), None);
+        assert_eq!(read("Sun, 01 Mar 2026 15:30:00 CET (UTC+1)"), None);
         assert_eq!(
             [read("2026-03-01"), read("@-1"), read("@nan")],
             [None, None, None]
