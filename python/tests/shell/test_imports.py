@@ -74,6 +74,7 @@ def test_values_arrive_as_they_are_meant(load, sql, name, content, rows, message
         ("a.csv", "имя\n".encode("utf-16-le"), "--encoding utf-16le"),
         ("a.csv", "v\n1\n".encode("utf-16-be"), "utf-16be"),
         ("a.csv", "v\n1\n".encode("utf-32"), "UTF-32"),
+        ("a.csv", "v\n日本\n".encode("iso-2022-jp"), "--encoding iso-2022-jp"),
     ],
 )
 def test_files_that_would_lose_values_are_refused(load, sql, name, content, message):

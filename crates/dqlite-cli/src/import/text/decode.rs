@@ -25,6 +25,14 @@ pub(super) fn encoding_of(input: &Input, name: Option<&str>) -> Result<&'static 
              its values, add --encoding utf-8",
         ));
     }
+
+    // ISO-2022-JP is valid UTF-8, too. This sequence begins its Japanese characters.
+    if named.is_none() && start.contains("\x1b$B") {
+        return Err(Failure::damaged(
+            "the text has the escape sequences of ISO-2022-JP. Add --encoding iso-2022-jp. If they \
+             belong to its values, add --encoding utf-8",
+        ));
+    }
     Ok(encoding)
 }
 
