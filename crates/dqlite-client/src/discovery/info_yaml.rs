@@ -39,14 +39,19 @@ impl StoredIdentity {
     pub fn parse(text: &str) -> Result<Self, String> {
         let text = text.replacen(FORMAT_2_MARK, "", 1);
         let text = text.replacen(DIFFERENCES_MARK, "", 1);
-        let Entry { id, address } =
-            serde_saphyr::from_str(&text).map_err(|reason| reason.to_string())?;
+        let Entry { id, address } = from_yaml(&text)?;
         match (id, address.is_empty()) {
             (0, _) => Err("the id is 0".to_owned()),
             (_, true) => Err("no address".to_owned()),
             _ => Ok(Self { id, address }),
         }
     }
+}
+
+/// Also takes a number in quotes, as in `ID: '5'`.
+pub(super) fn from_yaml<T: serde::de::DeserializeOwned>(text: &str) -> Result<T, String> {
+    let options = serde_saphyr::options! { coerce_quoted_scalars: true };
+    serde_saphyr::from_str_with_options(text, options).map_err(|reason| reason.to_string())
 }
 
 #[derive(serde::Deserialize)]

@@ -66,6 +66,7 @@ mod yaml {
     use serde::Deserialize;
 
     use super::{NodeStore, has_voter};
+    use crate::discovery::info_yaml::from_yaml;
     use crate::error::{Error, Result};
     use crate::platform;
     use crate::support::whole_file::Limit;
@@ -204,8 +205,7 @@ mod yaml {
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         // Text that was copied from a web page may have non-breaking spaces.
         let text = text.replace('\u{a0}', " ");
-        let entries: Option<Vec<Entry>> =
-            serde_saphyr::from_str(&text).map_err(|error| error.to_string())?;
+        let entries: Option<Vec<Entry>> = from_yaml(&text)?;
         let entries = entries.unwrap_or_default();
         if entries.len() > MAX_MEMBERS {
             return Err(format!("holds more than {MAX_MEMBERS} members"));
