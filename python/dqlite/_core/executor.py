@@ -397,7 +397,13 @@ class Executor(SessionState):
 
     async def end_if_aborted(self, error: BaseException, timeout: Timeout) -> None:
         """Handle a transaction that the server has rolled back in `perform_sets`, if it has."""
-        if isinstance(error, exceptions.Error) and error.outcome is not exceptions.Outcome.NOT_SENT:
+        # A callback can break the transaction. The next set is then refused for its error.
+        is_consequence = self.first_error is not None and error.__cause__ is self.first_error
+        if (
+            isinstance(error, exceptions.Error)
+            and error.outcome is not exceptions.Outcome.NOT_SENT
+            and not is_consequence
+        ):
             # A server that reports no status reveals the rollback only by a later error.
             self.first_error = None
             self.keep_if_first(error)
