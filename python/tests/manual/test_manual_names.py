@@ -71,7 +71,7 @@ def sources(*patterns):
 def words_of_the_code():
     code = sources("crates/*/*/**/*.rs", "python/**/*.py", "examples/python/*.py", "Makefile")
     code += sources("make/*.mk", "deploy/*.yaml", "tools/build-image", ".github/workflows/*.yml")
-    code += sources("deploy/nginx.conf", "tests/suites/**/*.py")
+    code += sources("deploy/nginx.conf", "tests/suites/**/*.py", "tools/plant-faults")
     test_folders = {folder.name for folder in ROOT.glob("python/tests/*/")}
     return set(re.findall(r"\w+", code)) | test_folders
 

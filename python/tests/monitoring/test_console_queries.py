@@ -305,12 +305,16 @@ def test_result_scrolls_into_a_narrow_window(page, until):
     assert page.browser.execute_script("return document.documentElement.scrollWidth") <= 375
 
 
-def test_own_statements_are_not_among_the_costliest(page, cluster, visit):
-    page.run("SELECT 1 AS of_the_user")
-    page = visit(f"http://{cluster[1]}/")
-    page.log_in()
-    page.shows("#statements", "of_the_user")
-    assert not re.search("READONLY|ROLLBACK TR|_dqlite_console", page.text("#statements"))
+def test_own_statements_are_not_among_the_costliest(tmp_path, open_page, visit):
+    # In the shared cluster, the statements of other tests would fill the list.
+    with two_nodes(tmp_path) as (_, admin):
+        page = open_page(admin)
+        page.log_in()
+        page.run("SELECT 1 AS of_the_user")
+        page = visit(f"http://{admin}/")
+        page.log_in()
+        page.shows("#statements", "of_the_user")
+        assert not re.search("READONLY|ROLLBACK TR|_dqlite_console", page.text("#statements"))
 
 
 def test_another_site_cannot_run_a_statement(page, cluster):

@@ -60,7 +60,7 @@ def intact(tmp_path_factory, force_checkpoint):
     """The address of a stopped node, and a folder with its data and a dump."""
     folder = tmp_path_factory.mktemp("intact")
     (address,) = free_addresses(1)
-    with dqlite.Node(address, folder / "data", **OPTIONS) as node:
+    with dqlite.Node(address, folder / "data", **OPTIONS, snapshot_trailing=16) as node:
         with node.connect("app") as conn:
             conn.executescript(FILL)
 
