@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf, absolute};
 use std::process;
 use std::time::Duration;
 
-#[cfg(feature = "tls")]
 use dqlite_client::internal::whole_file::{self, Limit};
+#[cfg(feature = "tls")]
 use dqlite_client::tls::{Files, MinVersion, Secret, SecretSource, Tls, TlsError};
 use dqlite_client::{Address, Config};
 use dqlite_control::network::{TRUSTED_NETWORKS_VARIABLE, add_trusted_networks};
