@@ -20,11 +20,10 @@ impl Drop for Instance {
     }
 }
 
-/// Cargo names only the programs of a test's own package. This one lies beside the folder `deps`,
-/// which has the test.
+/// Cargo names only the programs of a test's own package. This one lies in the target directory,
+/// as does the executable that it embeds.
 fn built_program() -> PathBuf {
-    let test = std::env::current_exe().unwrap();
-    let program = test.parent().unwrap().with_file_name("shop");
+    let program = Path::new(env!("DQLITE_EXECUTABLE")).with_file_name("debug/shop");
     assert!(program.exists(), "`make test-sqlx` builds the example");
     program
 }
