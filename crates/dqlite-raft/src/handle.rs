@@ -223,6 +223,12 @@ impl Raft {
         self.shared.can_ask_leader.load(Ordering::Relaxed)
     }
 
+    /// Begins a snapshot, unless one is on its way or has all applied entries. After `done`,
+    /// [`Status::has_pending_snapshot`] is true until that snapshot is written or has failed.
+    pub fn begin_snapshot(&self, done: Done<()>) {
+        self.shared.post(driver::Call::BeginSnapshot(done));
+    }
+
     /// Changes the members or the leader.
     pub fn change(&self, change: Change, done: Done<Result<(), Error>>) {
         self.shared.post(driver::Call::Change(change, done));

@@ -185,6 +185,8 @@ def test_clean_stop_keeps_the_differences_until_a_conversion(
         node.stop()
         assert has_mark(node)
         assert differences(node)
+        # The only node with a page file makes a checkpoint.
+        assert (max(snapshot_indexes(node), default=0) > last_snapshot) == (threshold_bytes == 0)
         assert (Path(node.data_dir) / "pages").exists() == (threshold_bytes == 0)
 
         run_tool("convert", node)
@@ -242,19 +244,40 @@ def replace_in_page_file(node, old, new):
             pages.write(new)
 
 
-def test_start_reports_a_page_whose_old_content_is_damaged(tmp_path, until):
+def test_clean_stop_keeps_a_page_whose_old_content_is_damaged(tmp_path, until):
     with Cluster(tmp_path, size=1, **PAGED_OPTIONS) as cluster:
         (node,) = cluster.nodes
         with node.connect("app") as conn:
             store_balance(conn, node, until)
             rule_out_checkpoints(node, until)
             update(conn, 2)
+        replace_in_page_file(node, b"the balance", b"THE BALANCE")
+
         node.stop()
+        node.start()
+        with node.connect("app") as conn:
+            assert conn.fetchval("SELECT n FROM t") == 1002
+
+
+def test_clean_stop_keeps_a_difference_whose_old_page_is_damaged_for_a_while(tmp_path, until):
+    with Cluster(tmp_path, size=1, **PAGED_OPTIONS) as cluster:
+        (node,) = cluster.nodes
+        with node.connect("app") as conn:
+            store_balance(conn, node, until)
+            rule_out_checkpoints(node, until)
+            update(conn, 2)
+        cluster.kill(node)
         replace_in_page_file(node, b"the balance", b"THE BALANCE")
 
         node.start()
         with node.connect("app") as conn, pytest.raises(dqlite.Error, match="damaged"):
             conn.fetchval("SELECT n FROM t")
+        node.stop()
+        replace_in_page_file(node, b"THE BALANCE", b"the balance")
+
+        node.start()
+        with node.connect("app") as conn:
+            assert conn.fetchval("SELECT n FROM t") == 1002
 
 
 def test_refused_conversion_keeps_a_page_whose_damage_passes(tmp_path, until):

@@ -264,6 +264,8 @@ impl<'a> RunningNode<'a> {
         if let Some(archiving) = self.archiving.take().filter(|_| !given.leadership) {
             archiving.finish(stop.drain).await;
         }
+        self.checkpoint_if_alone(stop.time_before_raft(begun.elapsed()))
+            .await;
         self.stop_raft(stop.raft).await;
         tracing::debug!("raft stopped after {:?}", begun.elapsed());
         let leader = given
@@ -324,6 +326,22 @@ impl<'a> RunningNode<'a> {
                 reason.log(&node.state);
                 HandoverResult::default()
             })
+    }
+
+    async fn checkpoint_if_alone(&self, most: Duration) {
+        if !self.node.replica.needs_shutdown_checkpoint() {
+            return;
+        }
+
+        let (node, deadline) = (Arc::clone(&self.node), Instant::now() + most);
+        let work = spawn_blocking(move || node.replica.shutdown_checkpoint(deadline));
+        let reason = match timeout(most, work).await {
+            Ok(Ok(Ok(()))) => return,
+            Ok(Ok(Err(reason))) => reason.to_string(),
+            Ok(Err(panic)) => panic.to_string(),
+            Err(elapsed) => elapsed.to_string(),
+        };
+        tracing::warn!("the stop made no checkpoint ({reason}); the next start applies the log");
     }
 
     /// Ends the loops, and then raft.

@@ -80,6 +80,11 @@ impl StopPlan {
         self.total.saturating_sub(elapsed + self.drain + self.raft)
     }
 
+    /// What the steps before the stop of raft can still take, after `elapsed`.
+    pub(crate) fn time_before_raft(self, elapsed: Duration) -> Duration {
+        self.total.saturating_sub(elapsed + self.raft)
+    }
+
     /// The result of a stop before raft was started.
     pub(crate) fn early(state: &NodeState) -> Bye {
         state.enter(

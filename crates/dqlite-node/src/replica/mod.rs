@@ -16,6 +16,7 @@ pub(crate) mod outcomes;
 mod read_counters;
 pub(crate) mod records;
 pub(crate) mod repairs;
+mod shutdown_checkpoint;
 pub(crate) mod sizes;
 mod store_host;
 pub(crate) mod store_snapshot;

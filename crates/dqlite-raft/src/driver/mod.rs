@@ -241,6 +241,11 @@ impl Driver {
             Call::Read(enough, done) => self.reads.add_reader(enough, done),
             Call::StopReading => self.holding.is_stopping.set(true),
             Call::Change(change, done) => self.change(change, done),
+            Call::BeginSnapshot(done) => {
+                self.begin_snapshot();
+                self.publish_status();
+                done(());
+            }
             Call::SnapshotWritten(result) => self.snapshot_written(&result),
             Call::Received(snapshot) => self.snapshot_received(snapshot),
             Call::Encoded(member, index, data) => self.send_offer(member, index, data),

@@ -35,6 +35,8 @@ pub(crate) enum Call {
     /// The node stops, and holds no read permit from now on.
     StopReading,
     Change(Change, Done<Result<(), Error>>),
+    /// The host wants a snapshot now, and waits until the status shows it.
+    BeginSnapshot(Done<()>),
     /// The write of this node's own snapshot has ended.
     SnapshotWritten(io::Result<()>),
     /// The snapshot that the leader has announced was read.
@@ -58,6 +60,7 @@ impl Call {
         match self {
             Self::Barrier(done) | Self::Change(_, done) => done(Err(Error::NotLeader)),
             Self::Read(_, done) => done(Confirmation::Refused),
+            Self::BeginSnapshot(done) => done(()),
             _ => {}
         }
     }

@@ -12,7 +12,8 @@
 //! full log takes none. The snapshot stays pending, and the job is repeated with the newest state.
 //!
 //! A follower with a full disk gets no entries, so raft never asks it for a snapshot. The driver
-//! then begins one itself, and does not tell raft; see `snapshot_without_entry`.
+//! then begins one itself, and does not tell raft; see `snapshot_without_entry`. The host can ask
+//! for such a snapshot, too.
 //!
 //! The leader's snapshot comes from `incoming_snapshot.rs`. It replaces the log, so the write queue
 //! writes it, and raft then calls `install_snapshot`.

@@ -119,7 +119,7 @@ impl Driver {
         self.shared.disk_writes.lock().is_log_full
     }
 
-    fn may_take_snapshot(&self) -> bool {
+    pub(super) fn may_take_snapshot(&self) -> bool {
         !self.snapshots.is_writing() && !self.is_receiving_snapshot()
     }
 

@@ -76,8 +76,16 @@ impl Driver {
     /// database. If the next entry is too large for the rest of the disk, neither that entry nor
     /// the leader's snapshot ever arrives.
     pub(in crate::driver) fn snapshot_without_entry(&self) {
+        if self.waits_for_entry() {
+            self.begin_snapshot();
+        }
+    }
+
+    /// Begins a snapshot without raft, unless one is on its way or has all applied entries. Call
+    /// this outside of raft's callbacks.
+    pub(in crate::driver) fn begin_snapshot(&self) {
         let index = self.raft.last_applied();
-        if !self.waits_for_entry() || index <= self.snapshots.newest() {
+        if !self.is_running() || !self.may_take_snapshot() || index <= self.snapshots.newest() {
             return;
         }
         let description = match self.describe_present_state() {
