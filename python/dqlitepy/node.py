@@ -32,16 +32,17 @@ class Node(dqlite.Node):
         node_id: int | None = None,
         bind_address: str | None = None,
         cluster: list[str] | None = None,
-        auto_recovery: bool | None = True,
+        auto_recovery: bool | None = True,  # noqa: ARG002 - published
         busy_timeout_ms: int | None = None,
-        snapshot_compression: bool | None = None,
+        snapshot_compression: bool | None = None,  # noqa: ARG002 - published
         network_latency_ms: int | None = None,
     ) -> None:
         """Check the arguments; nothing is started and no file is created.
 
         With `cluster` the node forms or joins that cluster. Without it, a node whose `node_id` is 1
         or None forms a cluster of its own; any other node waits until a client adds it. Times are
-        in milliseconds. None selects the default, as does True for `auto_recovery`.
+        in milliseconds. None selects the default. `auto_recovery` and `snapshot_compression` have
+        no effect: a node drops only a torn last write, and compresses each snapshot.
         """
         self._face_address = str(address)
         with node_errors("node_create", 0, self._face_address):
@@ -51,9 +52,7 @@ class Node(dqlite.Node):
                 node_id=node_id,
                 bind_address=bind_address,
                 cluster=cluster,
-                auto_recovery=None if auto_recovery else auto_recovery,
                 busy_timeout_ms=busy_timeout_ms,
-                snapshot_compression=snapshot_compression,
                 network_latency_ms=network_latency_ms,
                 # dqlitepy makes the second node a voter.
                 two_node="voters",

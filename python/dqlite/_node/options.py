@@ -59,10 +59,6 @@ class NodeOptions(TypedDict, total=False):
     memory_limit_bytes: integer, 0 to 1125899906842624
         The memory that the node may use. The cache and the log in memory follow from it. By
         default 80 % of the memory of the machine or container; 0 means no limit.
-    snapshot_compression: true or false
-        Compresses new snapshots, which is the default. Both formats are read.
-    auto_recovery: true or false
-        Has no effect: a node always drops a torn last write, and never a corrupt one.
     on_damage: rejoin, fail; default rejoin
         What to do with corrupt data while the other voters have a leader: `rejoin` moves the
         data aside and rejoins, `fail` does not start.

@@ -43,9 +43,7 @@ class Node(NodeProperties):
         node_id: int | None = None,
         bind_address: str | None = None,
         cluster: Sequence[str] | None = None,
-        auto_recovery: bool | None = None,
         busy_timeout_ms: int | None = 5000,
-        snapshot_compression: bool | None = None,
         network_latency_ms: int | None = 20,
         **options: Any,
     ) -> None:
@@ -56,9 +54,7 @@ class Node(NodeProperties):
             node_id=node_id,
             bind_address=bind_address,
             cluster=cluster,
-            auto_recovery=auto_recovery,
             busy_timeout_ms=busy_timeout_ms,
-            snapshot_compression=snapshot_compression,
             network_latency_ms=network_latency_ms,
             **options,
         )

@@ -146,7 +146,7 @@ def kill(node, until):
 )
 def test_damaged_log_is_refused_until_its_salvage(tmp_path, until, is_killed, damage, kept):
     directory, rest = tmp_path / "data", statements()
-    node = dqlite.Node(*free_addresses(1), directory, restart="never", auto_recovery=True)
+    node = dqlite.Node(*free_addresses(1), directory, restart="never")
     with node:
         with node.connect("app") as conn:
             conn.execute(next(rest))

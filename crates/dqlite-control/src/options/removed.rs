@@ -8,7 +8,8 @@
 use crate::Options;
 
 /// The name of each removed option, and what the node does without it.
-pub const REMOVED: [(&str, &str); 16] = [
+pub const REMOVED: [(&str, &str); 18] = [
+    ("auto_recovery", "a node drops only a torn last write"),
     ("block_size_bytes", "the log has blocks of 4 KiB"),
     ("copy_above_bytes", "it had no effect"),
     ("engine", "it had no effect"),
@@ -22,6 +23,7 @@ pub const REMOVED: [(&str, &str); 16] = [
     ("leader_probe_limit", "a node asks 10 others at a time"),
     ("local_reads", "it had no effect"),
     ("restart_limit", "the limit is 5 crashes in a minute"),
+    ("snapshot_compression", "snapshots are always compressed"),
     (
         "snapshot_trailing_strategy",
         "snapshot_trailing limits the log",

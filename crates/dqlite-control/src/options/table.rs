@@ -134,10 +134,6 @@ options! {
         /// The memory that the node may use. The cache and the log in memory follow from it. By
         /// default 80 % of the memory of the machine or container; 0 means no limit.
         memory_limit_bytes: Option<u64> = None, Integer(0, 1 << 50);
-        /// Compresses new snapshots, which is the default. Both formats are read.
-        snapshot_compression: Option<bool> = None, Bool;
-        /// Has no effect: a node always drops a torn last write, and never a corrupt one.
-        auto_recovery: Option<bool> = None, Bool;
         /// What to do with corrupt data while the other voters have a leader: `rejoin` moves the
         /// data aside and rejoins, `fail` does not start.
         on_damage: OnDamage = OnDamage::Rejoin, Keyword(OnDamage::KEYWORDS);

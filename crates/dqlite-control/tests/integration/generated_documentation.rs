@@ -15,9 +15,7 @@ const PYTHON_ARGUMENTS: &[&str] = &[
     "node_id",
     "bind_address",
     "cluster",
-    "auto_recovery",
     "busy_timeout_ms",
-    "snapshot_compression",
     "network_latency_ms",
     "on_damage",
 ];

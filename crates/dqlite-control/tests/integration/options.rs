@@ -385,7 +385,10 @@ fn go_dqlite_options() -> Vec<(&'static str, Counterpart)> {
             Option("snapshot_trailing", json!(130_000)),
         ),
         ("WithDiskMode", None("libdqlite no longer has it")),
-        ("WithAutoRecovery", Option("auto_recovery", Value::Null)),
+        (
+            "WithAutoRecovery",
+            None("a node drops only a torn last write"),
+        ),
         ("WithTracing", Option("trace_sql", json!("off"))),
     ]
 }

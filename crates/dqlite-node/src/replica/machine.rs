@@ -23,7 +23,6 @@ use super::repairs::DamagedDatabases;
 use super::sizes::{Data, Sizes};
 use super::store_host::StoreHost;
 use super::store_snapshot::StoreSnapshot;
-use crate::config::NodeConfig;
 use crate::resources::disk_health::DiskHealth;
 use crate::resources::memory_budget::MemoryBudget;
 use crate::storage::format_mark::{self, Mark};
@@ -39,14 +38,12 @@ pub(crate) struct Machine {
     page_file: Arc<PageFile>,
     /// The sizes by which the log is compacted now.
     log_sizes: Mutex<Sizes>,
-    compresses_snapshots: bool,
     /// Set before the node accepts a stream or a client.
     differences: OnceLock<Differences>,
 }
 
 impl Machine {
     pub(crate) fn new(
-        config: &NodeConfig,
         sizes: Sizes,
         raft: Raft,
         memory: Arc<MemoryBudget>,
@@ -93,7 +90,6 @@ impl Machine {
             directory,
             page_file,
             log_sizes: Mutex::new(sizes),
-            compresses_snapshots: compresses_snapshots(config),
             differences: OnceLock::new(),
         }
     }
@@ -181,7 +177,7 @@ impl Machine {
 
         if bytes + margin > space.room_for_snapshot(is_paged) {
             space.free_for_catching_up(&self.store);
-            if !is_paged && self.compresses_snapshots {
+            if !is_paged && self.host.sizes.compresses_snapshots {
                 bytes = snapshot::compressed_bytes(&*received)?;
             }
         }
@@ -210,10 +206,6 @@ impl Machine {
             directory: Arc::clone(&self.directory),
         })
     }
-}
-
-pub(super) fn compresses_snapshots(config: &NodeConfig) -> bool {
-    config.snapshot_compression.unwrap_or(true)
 }
 
 impl StateMachine for Machine {

@@ -161,7 +161,7 @@ impl Replica {
         memory_limit::limit_heaps(&memory);
         let sizes = Sizes::new(&config, memory.limit());
         let files = Arc::new(SystemDirectory::at(&directory)?);
-        let machine = Machine::new(&config, sizes, raft.clone(), Arc::clone(&memory), files);
+        let machine = Machine::new(sizes, raft.clone(), Arc::clone(&memory), files);
         let machine = Arc::new(machine);
         if let Some(network) = &network {
             machine.host.members.ask_with(own.id, network.asker());
@@ -169,7 +169,7 @@ impl Replica {
         let dialer =
             |network| dialer::Dialer::new(network, &config, own.clone(), Arc::clone(&affiliation));
         let dialer = network.map(dialer);
-        let raft_config = raft_config(&config, own.clone(), directory);
+        let raft_config = raft_config(&config, sizes, own.clone(), directory);
         let directories = MemberDirectories::read(&raft_config.directory, own.id);
         let replica = Self {
             disk: Arc::clone(&machine.host.disk),
@@ -364,6 +364,7 @@ impl std::fmt::Debug for Replica {
 
 pub(crate) fn raft_config(
     config: &NodeConfig,
+    sizes: Sizes,
     own: Peer,
     directory: PathBuf,
 ) -> dqlite_raft::Config {
@@ -374,7 +375,7 @@ pub(crate) fn raft_config(
         directory,
         heartbeat: times.heartbeat,
         election_timeout: times.election,
-        compress_snapshots: machine::compresses_snapshots(config),
+        compress_snapshots: sizes.compresses_snapshots,
         segment_bytes: dqlite_log::SEGMENT_BYTES,
         message_bytes: dqlite_raft::PART_BYTES,
     }

@@ -82,6 +82,8 @@ pub(crate) struct Sizes {
     pause_backlog_bytes: u64,
     /// Only the simulation turns this off. Writers then keep the lock as they do under a backlog.
     pub(crate) group_commit: bool,
+    /// Only the simulation turns this off. Stored data can have snapshots without compression.
+    pub(crate) compresses_snapshots: bool,
 }
 
 impl Sizes {
@@ -111,6 +113,7 @@ impl Sizes {
             pause_bytes,
             pause_backlog_bytes: (log_bytes / 2).min(MAX_CHANGED_BYTES),
             group_commit: true,
+            compresses_snapshots: true,
         }
     }
 

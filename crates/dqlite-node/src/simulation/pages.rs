@@ -43,9 +43,8 @@ impl World {
     pub(super) fn repair_pages(&mut self, server: usize) -> bool {
         let directory = self.servers[server].disk.directory.clone();
         directory.heal();
-        let (config, sizes) = (&self.scenario.config, self.scenario.sizes(u64::MAX));
+        let sizes = self.scenario.sizes(u64::MAX);
         let machine = Machine::new(
-            config,
             sizes,
             Raft::default(),
             Arc::default(),

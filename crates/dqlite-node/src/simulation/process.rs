@@ -126,13 +126,7 @@ impl Process {
         let (raft, config) = (Raft::default(), &scenario.config);
         let sizes = scenario.sizes(pick(&mut random, scenario.thresholds));
         let directory = Arc::new(disk.directory.clone());
-        let machine = Arc::new(Machine::new(
-            config,
-            sizes,
-            raft.clone(),
-            Arc::default(),
-            directory,
-        ));
+        let machine = Arc::new(Machine::new(sizes, raft.clone(), Arc::default(), directory));
         machine
             .host
             .members
@@ -159,7 +153,7 @@ impl Process {
             } else {
                 dqlite_raft::PART_BYTES
             },
-            ..raft_config(config, own.clone(), config.data_dir.clone())
+            ..raft_config(config, sizes, own.clone(), config.data_dir.clone())
         };
         let padded = Arc::new(PaddedMachine::new(&machine, scenario, random.fork()));
         let directory = disk.directory.clone();

@@ -153,6 +153,7 @@ pub(super) struct Scenario {
     /// The client of the large database waits for room on the disks. Otherwise it is refused.
     pub(super) waits_for_room: bool,
     group_commit: bool,
+    compresses_snapshots: bool,
     pub(super) has_applications: bool,
     pub(super) versions: Versions,
     /// Which processes know read permits. `Mixed` draws that for each process.
@@ -169,10 +170,10 @@ impl Scenario {
     pub(super) fn draw(random: &mut Rng, has_applications: bool, versions: Versions) -> Self {
         let threshold = pick(random, &[3, 12, 1024]);
         let group_commit = random.u8(..4) > 0;
+        let compresses_snapshots = random.bool();
         let options = json!({
             "address": "simulated:1",
             "data_dir": "/simulated",
-            "snapshot_compression": random.bool(),
             "snapshot_threshold": threshold,
             "snapshot_trailing": threshold + 1,
             "offline_after": pick(random, &[0.6, 2.0]),
@@ -193,6 +194,7 @@ impl Scenario {
             spill_pages: None,
             waits_for_room: false,
             group_commit,
+            compresses_snapshots,
             has_applications,
             versions,
             permit_versions: Versions::Older,
@@ -232,6 +234,7 @@ impl Scenario {
         };
         let mut sizes = Sizes::new(&config, None).pausing_after(self.pause_bytes);
         sizes.group_commit = self.group_commit;
+        sizes.compresses_snapshots = self.compresses_snapshots;
         if let Some(bytes) = self.log_bytes {
             sizes = sizes.with_log_of(bytes);
         }

@@ -99,29 +99,6 @@ fn long_tier_idle_nodes_free_the_log_of_a_large_transaction() {
 }
 
 #[test]
-fn snapshot_without_compression_has_all_rows() {
-    let options =
-        |node: dqlite::NodeBuilder| node.snapshot_threshold(32).snapshot_compression(false);
-    let cluster = Cluster::start_with(Path::new(EXECUTABLE), 1, options).unwrap();
-    let mut client = connect(&cluster);
-    run(
-        &mut client,
-        "CREATE TABLE blobs AS SELECT randomblob(3500000) AS data",
-    );
-    let first = |client: &mut Connection| -> Vec<u8> {
-        client
-            .query_scalar("SELECT data FROM blobs WHERE rowid = 1", ())
-            .unwrap()
-    };
-    let written = first(&mut client);
-    write_until_snapshot(&cluster, &mut client);
-
-    cluster.kill(0).unwrap();
-    cluster.start_node(0).unwrap();
-    assert!(first(&mut connect(&cluster)) == written);
-}
-
-#[test]
 fn snapshot_after_vacuum_beside_a_reader_has_all_rows() {
     let (cluster, mut client) = start(32);
     fill_and_delete(&mut client);

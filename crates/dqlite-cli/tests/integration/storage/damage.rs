@@ -6,6 +6,7 @@
 )]
 
 use std::collections::BTreeMap;
+use std::io::Read;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -17,6 +18,7 @@ use dqlite::blocking::Connection;
 use dqlite::{Config, Event, Node, NodeBuilder, NodeError};
 use dqlite_client::admin::blocking::Admin;
 use dqlite_control::{FromNode, Stage};
+use dqlite_log::{Directory as _, SystemDirectory, names, snapshot};
 use dqlite_testkit::cluster::await_that;
 use dqlite_testkit::{Cluster, needs, ports};
 use nix::sys::signal::{Signal, kill};
@@ -230,15 +232,34 @@ fn doctor(directory: &Path) -> (Option<i32>, String) {
     (ran.status.code(), String::from_utf8(ran.stdout).unwrap())
 }
 
+/// Writes the snapshots again as upstream and version 0.4.0 can store them.
+fn decompress_snapshots(path: &Path) {
+    let directory = SystemDirectory::at(path).unwrap();
+    let read_all = |input: &mut dyn Read, _| {
+        let mut bytes = Vec::new();
+        input.read_to_end(&mut bytes).map(|_| bytes)
+    };
+
+    for name in names::snapshots(&directory.list().unwrap()) {
+        let read = snapshot::read(&directory, name, &read_all).unwrap();
+        let (description, bytes) = read.unwrap();
+        snapshot::remove(&directory, name).unwrap();
+        snapshot::write(&directory, &description, name.time_ms, |name| {
+            snapshot::write_data(&directory, name, &bytes, false)
+        })
+        .unwrap();
+    }
+}
+
 /// A stopped node, and the data of its newest snapshot.
 fn with_snapshot(compress: bool) -> (Lone, PathBuf) {
-    let lone = Lone::make(|builder| {
-        let builder = builder.snapshot_threshold(8).option("snapshot_trailing", 8);
-        builder.snapshot_compression(compress)
-    });
+    let lone = Lone::make(|builder| builder.snapshot_threshold(8).snapshot_trailing(8));
     lone.node.start().unwrap();
     force_checkpoint(slice::from_ref(&lone.node));
     lone.node.stop().unwrap();
+    if !compress {
+        decompress_snapshots(&lone.path());
+    }
 
     let index = |path: &PathBuf| {
         let name = path.to_str().unwrap();
@@ -356,8 +377,8 @@ fn kill_and_flip(node: &Node, directory: &Path, place: impl Fn(usize) -> usize) 
 
 /// Creates a killed node with twenty more rows in its open segment, which has a wrong bit in the
 /// middle.
-fn killed(options: impl Fn(NodeBuilder) -> NodeBuilder) -> (Lone, PathBuf) {
-    let lone = Lone::make(options);
+fn killed() -> (Lone, PathBuf) {
+    let lone = Lone::make(|builder| builder);
     lone.node.start().unwrap();
     fill(&mut connect(lone.node.address()), 20);
     let open = kill_and_flip(&lone.node, &lone.path(), |last| last / 2);
@@ -366,7 +387,7 @@ fn killed(options: impl Fn(NodeBuilder) -> NodeBuilder) -> (Lone, PathBuf) {
 
 #[test]
 fn single_voter_does_not_start_with_a_flipped_bit() {
-    let (lone, open) = killed(|builder| builder.auto_recovery(true));
+    let (lone, open) = killed();
     let said = lone.refused();
     let name = open.file_name().unwrap().to_str().unwrap();
     assert!(

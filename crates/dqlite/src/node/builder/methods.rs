@@ -42,13 +42,11 @@ impl NodeBuilder {
         fn busy_timeout(timeout: Duration) => milliseconds(busy_timeout_ms);
         fn snapshot_threshold(entries: u32) => option(snapshot_threshold);
         fn snapshot_trailing(entries: u32) => option(snapshot_trailing);
-        fn snapshot_compression(compress: bool) => option(snapshot_compression);
         fn copy_bytes_per_second(bytes: u64) => option(copy_bytes_per_second);
         fn memory_limit_bytes(bytes: u64) => option(memory_limit_bytes);
         fn page_file_threshold_bytes(bytes: u64) => option(page_file_threshold_bytes);
         fn page_cache_bytes(bytes: u64) => option(page_cache_bytes);
         fn whole_pages(whole_pages: bool) => option(whole_pages);
-        fn auto_recovery(recover: bool) => option(auto_recovery);
         fn on_damage(policy: OnDamage) => option(on_damage);
         fn secret(secret: &str) => option(secret);
         fn secret_file(path: impl AsRef<Path>) => path(secret_file);
@@ -207,13 +205,11 @@ mod tests {
         with_http_options()
             .snapshot_threshold(8)
             .snapshot_trailing(8)
-            .snapshot_compression(false)
             .copy_bytes_per_second(1)
             .memory_limit_bytes(1)
             .page_file_threshold_bytes(1)
             .page_cache_bytes(65_536)
             .whole_pages(true)
-            .auto_recovery(false)
             .on_damage(OnDamage::Fail)
     }
 
