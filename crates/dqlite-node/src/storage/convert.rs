@@ -77,7 +77,7 @@ pub(crate) fn remove_differences(
 }
 
 fn refuse_draft(loaded: &Loaded<CheckedSnapshot>) -> io::Result<()> {
-    // No older version would ever delete the draft, and each would keep it in memory.
+    // Upstream would never delete the draft, and would keep it in memory.
     let stored = loaded
         .snapshot
         .as_ref()

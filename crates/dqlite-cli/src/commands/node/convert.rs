@@ -1,4 +1,4 @@
-//! `dqlite convert`: prepares a data directory for older versions and upstream.
+//! `dqlite convert`: prepares a data directory for upstream.
 
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -9,8 +9,8 @@ use dqlite_node::storage::convert::to_format_1;
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Failure, Result};
 
-/// Convert the data directory of a stopped node to format 1, which older versions and upstream
-/// open. They need memory for all its data.
+/// Convert the data directory of a stopped node to format 1, which upstream opens. Upstream needs
+/// memory for all its data.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Exit status: 0 done, 1 failed, 2 corrupt, 5 in use by a node.")]
 pub(crate) struct Convert {
