@@ -185,8 +185,8 @@ def test_clean_stop_keeps_the_differences_until_a_conversion(
         node.stop()
         assert has_mark(node)
         assert differences(node)
-        # The only node with a page file makes a checkpoint.
-        assert (max(snapshot_indexes(node), default=0) > last_snapshot) == (threshold_bytes == 0)
+        # After a checkpoint, the next start would lack the receipts of the last writes.
+        assert max(snapshot_indexes(node), default=0) == last_snapshot
         assert (Path(node.data_dir) / "pages").exists() == (threshold_bytes == 0)
 
         run_tool("convert", node)

@@ -264,7 +264,7 @@ impl<'a> RunningNode<'a> {
         if let Some(archiving) = self.archiving.take().filter(|_| !given.leadership) {
             archiving.finish(stop.drain).await;
         }
-        self.checkpoint_if_alone(stop.time_before_raft(begun.elapsed()))
+        self.save_last_copies(stop.time_for_checkpoint(begun.elapsed()))
             .await;
         self.stop_raft(stop.raft).await;
         tracing::debug!("raft stopped after {:?}", begun.elapsed());
@@ -328,8 +328,9 @@ impl<'a> RunningNode<'a> {
             })
     }
 
-    async fn checkpoint_if_alone(&self, most: Duration) {
-        if !self.node.replica.needs_shutdown_checkpoint() {
+    /// Takes at most `most`, also if the disk hangs.
+    async fn save_last_copies(&self, most: Duration) {
+        if !self.node.replica.may_need_shutdown_checkpoint() {
             return;
         }
 
@@ -341,7 +342,7 @@ impl<'a> RunningNode<'a> {
             Ok(Err(panic)) => panic.to_string(),
             Err(elapsed) => elapsed.to_string(),
         };
-        tracing::warn!("the stop made no checkpoint ({reason}); the next start applies the log");
+        tracing::warn!("the stop could not check or save the changed pages: {reason}");
     }
 
     /// Ends the loops, and then raft.

@@ -80,9 +80,10 @@ impl StopPlan {
         self.total.saturating_sub(elapsed + self.drain + self.raft)
     }
 
-    /// What the steps before the stop of raft can still take, after `elapsed`.
-    pub(crate) fn time_before_raft(self, elapsed: Duration) -> Duration {
-        self.total.saturating_sub(elapsed + self.raft)
+    /// How long the last checkpoint can take, after `elapsed`. The drain may have used all its
+    /// time, so the checkpoint shares that of raft.
+    pub(crate) fn time_for_checkpoint(self, elapsed: Duration) -> Duration {
+        self.total.saturating_sub(elapsed + self.raft / 2)
     }
 
     /// The result of a stop before raft was started.

@@ -168,6 +168,18 @@ impl Tree {
         self.blocks.check(&blocks)
     }
 
+    /// Reads these pages from the disk. Returns false if the tree has one that is not intact.
+    pub(crate) fn has_intact_pages(&self, numbers: &[u32]) -> bool {
+        let mut blocks = Vec::new();
+        for &number in numbers.iter().filter(|number| **number <= self.page_count) {
+            match self.block(TreePosition::of_page(number)) {
+                Ok(block) => blocks.push(block),
+                Err(_) => return false,
+            }
+        }
+        self.blocks.check(&blocks).is_empty()
+    }
+
     /// Adds the blocks at and below `block` that begin at one of these pages. So an inner node is
     /// checked once, together with its first page.
     fn collect_blocks(&self, block: Block, pages: &RangeInclusive<u32>, found: &mut Vec<Block>) {

@@ -159,6 +159,22 @@ impl State {
         numbers
     }
 
+    /// Returns true if memory has a changed page whose old content is damaged on the disk. The log
+    /// may then not be able to make that page again. This reads the old pages of all such changes.
+    pub fn has_only_copy_of_a_page(&self) -> bool {
+        let Some(base) = &self.base else {
+            return false;
+        };
+
+        let mut numbers = Vec::new();
+        self.overlay
+            .visit_newer(self.base_version, |number, _, content| match content {
+                Content::Unresolved(unresolved) if unresolved.page().is_none() => {}
+                Content::Page(_) | Content::Unresolved(_) => numbers.push(number),
+            });
+        !base.has_intact_pages(&numbers)
+    }
+
     /// Returns true if this page is only known by a difference that nobody has resolved.
     pub(crate) fn has_unresolved(&self, number: u32) -> bool {
         matches!(self.overlay.get(number), Some(Content::Unresolved(it)) if it.page().is_none())
