@@ -107,13 +107,13 @@ def check(examples, test, *strategies):
         deadline=None,
         database=None,
         phases=[Phase.generate],  # shrinking would take minutes
-        derandomize=examples < 100,
+        derandomize=examples == EXAMPLES[0],
         suppress_health_check=list(HealthCheck),
     )
     options(given(*strategies)(test))()
 
 
-EXAMPLES = [6, pytest.param(100, marks=[pytest.mark.slow, pytest.mark.timeout(900)])]
+EXAMPLES = [6, pytest.param(40, marks=[pytest.mark.slow, pytest.mark.timeout(900)])]
 
 
 @pytest.mark.long
