@@ -24,6 +24,7 @@ from dqlite.rows import RowFactory, Shape
 
 _NATIVE = frozenset({type(None), int, float, str, bytes})
 _CONVERTERS = Converters(sqlite3.converters, sqlite3.converters, sqlite3.converters)
+_LIMIT_ATTACHED = 7
 _OFF = frozenset({"0", "off", "no", "false"})
 _SCHEMA_HAS_LIKE = r"""SELECT count(*) FROM sqlite_master
     WHERE type IN ('table', 'index') AND sql REGEXP '(?i)\blike\b'"""
@@ -133,6 +134,24 @@ class Connection(connection.Connection):
     ) -> None:
         """Do nothing: libraries call this in advance, and only `load_extension` fails."""
 
+    def getlimit(self, category: int, /) -> int:
+        """Return a limit of the server, or the one that `setlimit` has set."""
+        if category == _LIMIT_ATTACHED and _refuse_attach in self._core.statement_checks:
+            return 0
+        return super().getlimit(category)
+
+    def setlimit(  # pyright: ignore[reportIncompatibleMethodOverride]
+        self, category: int, limit: int, /
+    ) -> int:
+        """Forbid ATTACH, as programs do that run the SQL of their users; no other limit changes."""
+        if (category, limit) != (_LIMIT_ATTACHED, 0):
+            return super().setlimit(category, limit)
+
+        before = self.getlimit(category)
+        if before > 0:
+            self._core.statement_checks.append(_refuse_attach)
+        return before
+
     def getconfig(  # pyright: ignore[reportIncompatibleMethodOverride]
         self, op: int, /
     ) -> bool:
@@ -205,6 +224,12 @@ def connect(  # noqa: PLR0917 - sqlite3's signature
         raise exceptions.NotSupportedError(text)
     arguments = (timeout, detect_types, isolation_level, check_same_thread, factory, *more)
     return connection.connect(database, *cast("Any", arguments), **options)
+
+
+def _refuse_attach(sql: str) -> None:
+    if _native.statement_verb(sql) == "attach":
+        text = "too many attached databases - max 0"
+        raise exceptions.OperationalError(text, outcome="not_sent", retry="no")
 
 
 def _is_row_class(factory: object) -> bool:

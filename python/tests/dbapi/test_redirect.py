@@ -176,6 +176,20 @@ def test_getlimit_reports_what_the_node_enforces(redirected):
     assert all(redirected.getlimit(category) >= 0 for category in range(12))
 
 
+def test_setlimit_forbids_attach_as_on_a_file(redirected):
+    before = redirected.getlimit(sqlite3.SQLITE_LIMIT_ATTACHED)
+    assert redirected.setlimit(sqlite3.SQLITE_LIMIT_ATTACHED, 0) == before > 0
+    assert redirected.getlimit(sqlite3.SQLITE_LIMIT_ATTACHED) == 0
+
+    for run in redirected.execute, redirected.executescript:
+        with pytest.raises(sqlite3.OperationalError, match="too many attached databases"):
+            run("/* a comment */ attach ':memory:' AS other;")
+    assert [row[1] for row in redirected.execute("PRAGMA database_list")] == ["main"]
+
+    with pytest.raises(sqlite3.NotSupportedError, match="setlimit"):
+        redirected.setlimit(sqlite3.SQLITE_LIMIT_COLUMN, 10)
+
+
 def test_connection_cursor_and_row_pass_type_checks(redirected):
     redirected.row_factory = sqlite3.Row
     cursor = redirected.execute('SELECT 1 AS "a""b", 2 AS c, 3 AS c')
