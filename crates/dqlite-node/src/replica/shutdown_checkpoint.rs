@@ -1,8 +1,8 @@
 //! Saves the last good copy of a page when a node stops whose data no other member has.
 //!
 //! The log has only the difference of a changed page, so the next start needs the old page from the
-//! page file. If the disk has damaged that one unnoticed, memory has the only good copy. A node with
-//! peers would fetch the page from them.
+//! page file. If the disk has damaged that one unnoticed, memory has the only good copy. A node
+//! with peers would fetch the page from them.
 //!
 //! A stop without such damage makes no checkpoint. The next start would lack the receipts before
 //! it, and a client whose write the stop has cut off could not learn the outcome.
