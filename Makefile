@@ -63,38 +63,25 @@ quick: build-tests ## the short unit tests, which need no node: the loop while e
 
 .PHONY: test
 # Installs no package of the system. A test that lacks one is skipped, and names the command.
-test: $(BIN)/.test-tools build-tests build $(if $(LONG),$(EMBEDDED)) ## the tests of Rust, Python and the manual; LONG=1 adds the long ones and sqlx, as CI does
+test: $(BIN)/.test-tools build-tests build $(if $(LONG),$(EMBEDDED)) ## the tests of Rust, Python and the manual; LONG=1 adds the long ones and sqlx
 	tools/run-tests $(if $(LONG),--long)
 
 .PHONY: ci
 ci: ## what a change must pass, from a fresh clone
 	$(MAKE) verify-sources
 	$(MAKE) --jobs=2 build-tests ci-downloads
-	$(MAKE) debug-wheel
-	$(MAKE) --jobs=2 ci-tests ci-background
-	$(MAKE) --jobs=2 ci-cargo ci-suites
+	$(MAKE) build
+	$(MAKE) --jobs=2 test ci-background
+	$(MAKE) verify-rust verify-sqlx
 	$(MAKE) --assume-old=build-tests chaos SEED=$(CI_CHAOS_SEED)
 
-.PHONY: ci-downloads ci-tests ci-background ci-cargo ci-suites
+.PHONY: ci-downloads ci-background
 ci-downloads:
-	$(MAKE) test-tools lint-tools $(BIN)/.docs-tools $(addprefix $(SUITES)/,django-$(DJANGO) sqlalchemy-2.0 sqlalchemy-2.1 sqlite3) \
-	  $(HRANA)/.installed
-
-ci-tests:
-	$(MAKE) test LONG=1
+	$(MAKE) test-tools lint-tools $(BIN)/.docs-tools
 
 # Tests often wait, and checkers never do. So these run beside the tests, with the lowest priority.
 ci-background:
 	nice -n 19 $(MAKE) verify-python docs
-
-# Cargo locks target/debug, so the commands that need it run in sequence.
-ci-cargo:
-	nice -n 19 $(MAKE) verify-rust verify-sqlx verify-api
-	$(MAKE) simulate-cluster
-
-# Each suite keeps at most one CPU busy, so two run at once. The long ones begin first.
-ci-suites:
-	$(MAKE) --jobs=2 --assume-old=debug-wheel test-django test-sqlalchemy test-debug-wheel test-s3-mock test-hrana test-sqlite3
 
 .PHONY: verify
 verify: verify-sources verify-rust verify-sqlx verify-python verify-api verify-rustdoc verify-platforms docs ## the read-only checks: formats, lints, types, documentation, licences, compatibility

@@ -8,6 +8,17 @@ test-one: ## the Rust tests whose names contain NAME, with their output
 test-all: ## the tests and checks of the product, as root, in stages; a second run resumes
 	exec tools/test-all product
 
+# Cargo locks target/debug, so the commands that need it run in sequence.
+.PHONY: cargo-checks
+cargo-checks:
+	nice -n 19 $(MAKE) verify-rust verify-sqlx verify-api
+	$(MAKE) simulate-cluster
+
+# Each suite keeps at most one CPU busy, so two run at once. The long ones begin first.
+.PHONY: main-suites
+main-suites:
+	$(MAKE) --jobs=2 --assume-old=debug-wheel test-django test-sqlalchemy test-debug-wheel test-s3-mock test-hrana test-sqlite3
+
 .PHONY: test-slow
 test-slow: test-tools build-tests build $(EMBEDDED) ## the slow tier of the tests of Rust and Python
 	tools/run-tests --slow
