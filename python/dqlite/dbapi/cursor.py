@@ -85,11 +85,15 @@ class Cursor(cursor.Cursor):
             return
 
         self._reset()
+        self._declared = self._declared_types_of(sql, timeout)
+
+    def _declared_types_of(self, sql: str, timeout: Timeout) -> Sequence[str]:
         connection: Any = self.connection
         with _declared_types.unless_unsupported():
             text = _native.strip_comments(sql)
             answer = connection._value_of(_declared_types.QUERY, text, timeout=timeout)
-            self._declared = _declared_types.names(answer)
+            return _declared_types.names(answer)
+        return ()
 
     def _shape(self) -> Shape | None:
         parses = self._parses

@@ -30,6 +30,7 @@ from dqlite._sql.parameters import converted, is_repeatable
 from dqlite.django import _private, _settings
 from dqlite.django._migrations import migrate
 from dqlite.django._migrations.state import MigrationState
+from dqlite.django._raw_rows import ConvertingCursor
 from dqlite.django._settings import checks, server
 from dqlite.django._settings.shared_options import shared_options
 from dqlite.django._transactions import atomic_requests, requests
@@ -74,6 +75,8 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     SchemaEditorClass = DatabaseSchemaEditor
     read_level: ReadLevel | None = None
     """The level of reads outside transactions; see `dqlite.django.reads`. None for the leader."""
+    is_for_compiler = False
+    """Whether the next cursor runs a statement of the ORM, which converts the values itself."""
     _process: int | None = None
     """The process that opened the connection."""
     _early_savepoints: Mapping[str, BaseException | None] = {}
@@ -223,7 +226,10 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
 
     def connect(self) -> None:
         """Open a connection. With ``data_dir``, keep it unless CONN_MAX_AGE has a limit."""
+        # A handler of `connection_created` must not take the cursor for which a compiler waits.
+        is_for_compiler, self.is_for_compiler = self.is_for_compiler, False
         super().connect()
+        self.is_for_compiler = is_for_compiler
 
         # Under ASGI, no later request could use the connection.
         has_default = self.settings_dict["CONN_MAX_AGE"] == 0
@@ -300,7 +306,8 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     def create_cursor(self, name: str | None = None) -> CursorWrapper:
         """Return a cursor that accepts Django's placeholders."""
         driver: Any = self.connection
-        cursor: CursorWrapper = driver.cursor(CursorWrapper)
+        cursor: CursorWrapper = driver.cursor(CursorWrapper if self.is_for_compiler else _RawCursor)
+        self.is_for_compiler = False  # an `execute_wrapper` may run raw SQL
         cursor.backend = self
         cursor.read_level = self.read_level
         return cursor
@@ -495,6 +502,10 @@ class CursorWrapper(dbapi.Cursor):
                 text = query % {name: f":{name}" for name in first}
                 return super().executemany(text, converted(_bindable_by_name, sets))
             return super().executemany(_converted(query), converted(_bindable_in_order, sets))
+
+
+class _RawCursor(CursorWrapper, ConvertingCursor):  # pyright: ignore[reportIncompatibleMethodOverride]
+    """The cursor of ``connection.cursor()`` and ``raw()``."""
 
 
 class _ErrorWrapper(DatabaseErrorWrapper):

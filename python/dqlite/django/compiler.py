@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any, Final
 
 from django.db import OperationalError
+from django.db.models.expressions import RawSQL
 from django.db.models.sql import compiler
 
 from dqlite.django._sql.expressions import REPLACEABLE, compiled
@@ -36,7 +37,7 @@ class SQLCompiler(compiler.SQLCompiler):
         """Run the statement; select_for_update() takes the write lock first."""
         if self._lacks_mark_of_lock():
             self.connection.take_write_lock()
-        return _with_fallback(self.connection, partial(super().execute_sql, *args, **kwargs))
+        return self._run(partial(super().execute_sql, *args, **kwargs))
 
     def as_sql(self, *args: Any, **kwargs: Any) -> Any:
         """Return the SQL and its parameters. A subquery that asks for a lock gets a mark."""
@@ -52,6 +53,33 @@ class SQLCompiler(compiler.SQLCompiler):
         expression = compiled(node, self, self.connection) if is_replaceable else None
         return super().compile(node) if expression is None else expression
 
+    def _run(self, execute: Callable[[], Any]) -> Any:
+        """Compile and run a statement; again in plain SQL if the node lacks a built-in function.
+
+        After a failover, the leader may be an upstream node. The failed statement has changed
+        nothing.
+        """
+        features = self.connection.features
+        try:
+            return self._run_once(execute)
+        except OperationalError as error:
+            if not (_LACKING.search(str(error)) and features.prefers_built_in_functions):
+                raise
+        features.prefers_built_in_functions = False
+        return self._run_once(execute)
+
+    def _run_once(self, execute: Callable[[], Any]) -> Any:
+        """Run a statement on a cursor that converts nothing, unless it has raw columns."""
+        query, connection = self.query, self.connection
+        has_raw_columns = query.extra or RawSQL in map(type, query.annotations.values())
+
+        # An update of several tables runs a query while it is compiled.
+        before, connection.is_for_compiler = connection.is_for_compiler, not has_raw_columns
+        try:
+            return execute()
+        finally:
+            connection.is_for_compiler = before
+
     def _lacks_mark_of_lock(self) -> bool:
         """Return whether Django ignores the query's lock. At READ COMMITTED, it adds the mark."""
         return self.query.select_for_update and not self.connection.features.has_select_for_update
@@ -62,7 +90,7 @@ class SQLInsertCompiler(compiler.SQLInsertCompiler, SQLCompiler):
 
     def execute_sql(self, *args: Any, **kwargs: Any) -> Any:
         """Run the statement."""
-        return _with_fallback(self.connection, partial(super().execute_sql, *args, **kwargs))
+        return self._run(partial(super().execute_sql, *args, **kwargs))
 
 
 class SQLDeleteCompiler(compiler.SQLDeleteCompiler, SQLCompiler):
@@ -72,20 +100,11 @@ class SQLDeleteCompiler(compiler.SQLDeleteCompiler, SQLCompiler):
 class SQLUpdateCompiler(compiler.SQLUpdateCompiler, SQLCompiler):
     """UPDATE."""
 
+    def execute_returning_sql(self, *args: Any, **kwargs: Any) -> Any:
+        """Run the statement of ``save()``, since Django 6."""
+        base: Any = super()
+        return self._run(partial(base.execute_returning_sql, *args, **kwargs))
+
 
 class SQLAggregateCompiler(compiler.SQLAggregateCompiler, SQLCompiler):
     """Aggregates over a subquery."""
-
-
-def _with_fallback(connection: Any, execute: Callable[[], Any]) -> Any:
-    """Compile and run a statement; again in plain SQL if the node lacks a built-in function.
-
-    After a failover, the leader may be an upstream node. The failed statement has changed nothing.
-    """
-    try:
-        return execute()
-    except OperationalError as error:
-        if not (_LACKING.search(str(error)) and connection.features.prefers_built_in_functions):
-            raise
-    connection.features.prefers_built_in_functions = False
-    return execute()

@@ -9,6 +9,7 @@ from django.db import InterfaceError
 from django.db.backends.sqlite3 import features as sqlite
 from django.utils.functional import cached_property
 
+from dqlite._core.consistency import connection_for
 from dqlite._sql.text import HAS_BUILT_IN_FUNCTIONS
 from dqlite.django._settings import is_read_committed
 from dqlite.django.skips import SKIPS, SKIPS_AT_READ_COMMITTED
@@ -55,9 +56,13 @@ class DatabaseFeatures(sqlite.DatabaseFeatures):
     @cached_property
     def has_built_in_functions(self) -> bool:
         """Return whether the server has REGEXP, hashes, standard deviation and variance."""
-        with self.connection.cursor() as cursor, self.connection.wrap_database_errors:
-            # The driver's cursor is not logged, so tests that count queries do not see it.
-            return bool(cursor.cursor.execute(HAS_BUILT_IN_FUNCTIONS).fetchone()[0])
+        backend: Any = self.connection
+        backend.ensure_connection()
+
+        # A cursor of Django would be logged, and it would be the one for which a compiler waits.
+        with backend.wrap_database_errors:
+            driver = connection_for(backend.connection, backend.read_level, HAS_BUILT_IN_FUNCTIONS)
+            return bool(driver.fetchval(HAS_BUILT_IN_FUNCTIONS))
 
     @cached_property
     def prefers_built_in_functions(self) -> bool:

@@ -24,11 +24,6 @@ SKIPS: Final[dict[str, set[str]]] = {
         for case in ("DateFunctionTests", "DateFunctionWithTimeZoneTests")
         for lookup in _YEARS
     },
-    "Raw cursors return dates as text: the protocol does not transmit declared types.": {
-        "schema.tests.SchemaTests.test_add_datefield_and_datetimefield_use_effective_default",
-        "timezones.tests.LegacyDatabaseTests.test_cursor_execute_returns_naive_datetime",
-        "timezones.tests.NewDatabaseTests.test_cursor_execute_returns_naive_datetime",
-    },
     "The test expects a plain BEGIN; the default here takes the write lock.": {
         "backends.base.test_base.DatabaseWrapperLoggingTests.test_commit_debug_log",
         "backends.sqlite.tests.TestTransactionMode.test_default_transaction_mode",
