@@ -91,6 +91,8 @@ class BlockingExecutor(Executor):
         """The number of statements so far."""
         self.writes: int | None = None
         """The number of statements other than reads. None until a blob needs the count."""
+        self.on_write: Callable[[str], None] | None = None
+        """Is told of each statement other than a read, before it is sent."""
         self.awaited: _native.Stream | None = None
         """The result for whose next rows a reader waits."""
         self._interrupts = self._interrupts_sent = self._interrupts_before = 0
@@ -189,8 +191,8 @@ class BlockingExecutor(Executor):
         ):
             return finish(attempts.attempt(self, projection, sql, args, deadline))
 
-        if self.writes is not None:
-            self._count_write(sql)
+        if self.writes is not None or self.on_write is not None:
+            self._note_write(sql)
         try:
             return session.run(projection, sql, args, seconds_left(deadline))
         except exceptions.Error as error:
@@ -436,7 +438,7 @@ class BlockingExecutor(Executor):
             if _native.statement_kind(sql) != "rollback":
                 self.check_interrupt(None)
             session.forgive()
-        self._count_write(sql)
+        self._note_write(sql)
         try:
             return session.run(projection, sql, args, seconds_left(deadline), barrier=barrier)
         except exceptions.Error as error:
@@ -456,7 +458,7 @@ class BlockingExecutor(Executor):
         deadline: float | None,
     ) -> Any:
         self.check_interrupt(None)
-        self._count_write(sql)
+        self._note_write(sql)
         try:
             return session.run_many(projection, sql, sets, seconds_left(deadline))
         except exceptions.Error as error:
@@ -484,9 +486,15 @@ class BlockingExecutor(Executor):
         call = self._calls.get(threading.get_ident()) if self._calls else None
         return None if call is None else call.savepoints
 
-    def _count_write(self, sql: str) -> None:
-        if self.writes is not None and _native.statement_kind(sql) != "read":
+    def _note_write(self, sql: str) -> None:
+        is_watched = self.writes is not None or self.on_write is not None
+        if not is_watched or _native.statement_kind(sql) == "read":
+            return
+
+        if self.writes is not None:
             self.writes += 1
+        if self.on_write is not None:
+            self.on_write(sql)
 
     def _after_signal(self, session: _native.Connection, sql: str) -> None:
         """Abandon a statement that was sent before Ctrl-C or another signal ended the wait."""

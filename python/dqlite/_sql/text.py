@@ -46,6 +46,11 @@ def unquoted(token: str) -> str:
     return token[1:-1].replace(quote * 2, quote) if quote in "\"'`" else token
 
 
+def folded(name: str) -> str:
+    """Return a name in lower case. For SQLite, other letters than ASCII's have no case."""
+    return name.encode().lower().decode()
+
+
 def pragma(sql: str) -> Pragma | None:
     """Return the parts of a PRAGMA; None for other statements."""
     match words(sql):

@@ -28,6 +28,7 @@ from dqlite._core.transaction_control import TransactionControl
 from dqlite._frameworks.embedding import Embedding
 from dqlite._sql.parameters import converted, is_repeatable
 from dqlite.django import _private, _settings
+from dqlite.django._harmed_tables import HarmedTables
 from dqlite.django._migrations import migrate
 from dqlite.django._migrations.state import MigrationState
 from dqlite.django._raw_rows import ConvertingCursor
@@ -145,6 +146,10 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         """Run the statements of a block without a timeout, unless the user has set one."""
         with self._migrations.migrating():
             yield
+
+    def watching_tables(self) -> AbstractContextManager[HarmedTables]:
+        """Return a block that finds the tables whose foreign keys its statements may harm."""
+        return self._migrations.watching_tables()
 
     def announcing_block(self, purpose: Purpose) -> AbstractContextManager[None]:
         """Return a block whose first `atomic` has this purpose. Named modes ignore it."""
@@ -442,31 +447,24 @@ class CursorWrapper(dbapi.Cursor):
             if not (is_ordinary and driver.is_before_first_write):
                 backend.take_write_lock()
 
+        sql, values = _for_driver(query, params)
         if is_ordinary:
-            return self._execute(query, params)
+            return super().execute(sql, values)
 
-        self._choose_connection(query)
-        with self._confirming(), self._guarding(query):
-            return self._execute(query, params)
+        self._choose_connection(sql)
+        with self._confirming(), self._watching(sql), self._guarding(sql):
+            return super().execute(sql, values)
 
     def _is_ordinary(self) -> bool:
         """Return whether statements run at the connection's own level, and in no migration."""
         backend, level = self.backend, self.read_level
         if self._own is not None or backend is None:
             return False
-        if backend._migrations.lease is not None:  # noqa: SLF001 - ours
+
+        migrations = backend._migrations  # noqa: SLF001 - ours
+        if migrations.lease is not None or migrations.harmed_tables is not None:
             return False
         return level is None or level.consistency == self._connection.consistency
-
-    def _execute(self, query: str, params: Any) -> Any:
-        if params is None:
-            return super().execute(query)
-
-        # The check of an abstract class is slow.
-        if not isinstance(params, (tuple, list)) and isinstance(params, Mapping):
-            text = query % {name: f":{name}" for name in params}
-            return super().execute(text, _bindable_by_name(params))
-        return super().execute(_converted(query), _bindable_in_order(params))
 
     def _choose_connection(self, query: str) -> None:
         self._connection, self._own = self._own or self._connection, None
@@ -476,6 +474,12 @@ class CursorWrapper(dbapi.Cursor):
 
     def _confirming(self) -> AbstractContextManager[None]:
         return confirming(self._connection._core, self.read_level)  # noqa: SLF001 - of this package
+
+    def _watching(self, sql: str) -> AbstractContextManager[None]:
+        """Return the block in which a schema editor learns what a statement changes."""
+        backend = self.backend
+        tables = None if backend is None else backend._migrations.harmed_tables  # noqa: SLF001
+        return _NO_GUARD if tables is None else tables.watching(sql)
 
     def _guarding(self, query: str) -> AbstractContextManager[None]:
         """Return the block in which a run of migrations proves that it still has the lease."""
@@ -497,11 +501,13 @@ class CursorWrapper(dbapi.Cursor):
             peeked, sets = tee(iter(sets))
             first = next(peeked, None)
 
-        with self._confirming(), self._guarding(query):
-            if isinstance(first, Mapping):
-                text = query % {name: f":{name}" for name in first}
-                return super().executemany(text, converted(_bindable_by_name, sets))
-            return super().executemany(_converted(query), converted(_bindable_in_order, sets))
+        if isinstance(first, Mapping):
+            sql, sets = _with_names(query, first), converted(_bindable_by_name, sets)
+        else:
+            sql, sets = _converted(query), converted(_bindable_in_order, sets)
+
+        with self._confirming(), self._watching(sql), self._guarding(sql):
+            return super().executemany(sql, sets)
 
 
 class _RawCursor(CursorWrapper, ConvertingCursor):  # pyright: ignore[reportIncompatibleMethodOverride]
@@ -531,6 +537,21 @@ def _unsent_begin(backend: weakref.ref[DatabaseWrapper]) -> TransactionControl |
     if found is None or not found.is_before_first_write_of_block():
         return None
     return found.connection.control
+
+
+def _for_driver(query: str, params: Any) -> tuple[str, Any]:
+    """Return a statement with SQLite's placeholders, and its parameters."""
+    if params is None:
+        return query, ()
+
+    # The check of an abstract class is slow.
+    if not isinstance(params, (tuple, list)) and isinstance(params, Mapping):
+        return _with_names(query, params), _bindable_by_name(params)
+    return _converted(query), _bindable_in_order(params)
+
+
+def _with_names(query: str, names: Iterable[str]) -> str:
+    return query % {name: f":{name}" for name in names}
 
 
 def _converted(query: str) -> str:

@@ -9,8 +9,11 @@ from types import TracebackType
 from typing import Any
 
 from django.db import Error
+from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 from django.db.backends.sqlite3 import schema as sqlite
 from django.db.transaction import Atomic, atomic
+
+from dqlite import _native
 
 __all__ = ["DatabaseSchemaEditor"]
 
@@ -33,7 +36,10 @@ def migration_transaction(wrapper: Any) -> Generator[None]:
 
 
 class DatabaseSchemaEditor(sqlite.DatabaseSchemaEditor):
-    """SQLite's editor, without the default timeout. It keeps the first error of a migration."""
+    """SQLite's editor, without the default timeout. It keeps the first error of a migration.
+
+    It checks the foreign keys only of the tables that the migration may have harmed.
+    """
 
     def __enter__(self) -> Any:
         """Begin the migration."""
@@ -46,6 +52,7 @@ class DatabaseSchemaEditor(sqlite.DatabaseSchemaEditor):
                 # SQLite's editor switches the foreign keys off before it waits for the write lock.
                 _enforce_foreign_keys(wrapper)
                 raise
+            self._harmed_tables = stack.enter_context(wrapper.watching_tables())
             self._migrating = stack.pop_all()
         return editor
 
@@ -57,19 +64,31 @@ class DatabaseSchemaEditor(sqlite.DatabaseSchemaEditor):
     ) -> None:
         """Check the foreign keys and commit, or roll back after an error."""
         with self._migrating:
-            # SQLite's editor would first check the foreign keys. That reads all tables, and fails
-            # if the error has ended the transaction, which would hide that error.
+            # The check fails if the error has ended the transaction, which would hide that error.
             if exc_type is not None:
                 self._abort(exc_type, exc_value, traceback)
                 return
 
-            # It also stays in its atomic block if that check or the deferred SQL fails. After a
-            # failover there, each later query of the connection would fail.
+            # Django's editor stays in its atomic block if the deferred SQL fails. After a failover
+            # there, each later query of the connection would fail.
             try:
-                super().__exit__(None, None, None)
+                self._check_foreign_keys()
+                BaseDatabaseSchemaEditor.__exit__(self, None, None, None)  # SQLite's checks all
+                self.connection.enable_constraint_checking()
             except BaseException as error:
                 self._abort(type(error), error, error.__traceback__)
                 raise
+
+    def _check_foreign_keys(self) -> None:
+        wrapper: Any = self.connection
+        with wrapper.wrap_database_errors:
+            tables = self._harmed_tables.names()
+
+        if tables is None:
+            wrapper.check_constraints()
+        elif tables:
+            # Django would not escape a quote in a name.
+            wrapper.check_constraints([_native.quote_identifier(name) for name in tables])
 
     def _may_join(self) -> bool:
         blocks: list[Any] = self.connection.atomic_blocks

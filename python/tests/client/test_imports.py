@@ -54,7 +54,7 @@ LAYERS = {
         __main__
     """,
     "dqlite.django": """
-        _private _raw_rows _settings _sql
+        _harmed_tables _private _raw_rows _settings _sql
         skips features compiler operations introspection schema creation client
         _migrations _transactions
         base

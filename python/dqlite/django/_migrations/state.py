@@ -1,5 +1,5 @@
 # pyright: basic
-"""What differs on a connection while it runs migrations: its timeout, and the lease."""
+"""What differs on a connection while it runs migrations: its timeout, the lease, and the checks."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from typing import Any
 from dqlite._blocking.executor import finish
 from dqlite._core.coordination.migration_lease import ON_LEADER, MigrationLease, Say
 from dqlite._core.executor import Executor
+from dqlite.django._harmed_tables import HarmedTables
 
 
 class MigrationState:
@@ -23,6 +24,8 @@ class MigrationState:
         """Whether statements run without the default timeout."""
         self.lease: MigrationLease | None = None
         """Guards each write while this connection runs migrations."""
+        self.harmed_tables: HarmedTables | None = None
+        """Watches each statement while a schema editor is open."""
 
     @property
     def _backend(self) -> Any:
@@ -45,6 +48,21 @@ class MigrationState:
             yield
         finally:
             self._set_migrating(migrating=was_migrating)
+
+    @contextmanager
+    def watching_tables(self) -> Generator[HarmedTables]:
+        """Find the tables that a block may harm. An inner block shares the outer one's findings."""
+        if self.harmed_tables is not None:
+            yield self.harmed_tables
+            return
+
+        core: Any = self._core
+        self.harmed_tables = HarmedTables(core)
+        core.on_write = self.harmed_tables.note_write
+        try:
+            yield self.harmed_tables
+        finally:
+            self.harmed_tables = core.on_write = None
 
     @contextmanager
     def holding_lease(self, say: Say) -> Generator[bool]:

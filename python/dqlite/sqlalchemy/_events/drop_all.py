@@ -16,6 +16,7 @@ from sqlalchemy import MetaData, Table
 
 from dqlite import exceptions
 from dqlite._core.executor import Executor
+from dqlite._sql.text import folded
 from dqlite.sqlalchemy import _migrations, _private
 from dqlite.sqlalchemy._connection import session_state
 from dqlite.sqlalchemy._events.execution import DqliteExecutionContext
@@ -37,7 +38,7 @@ def _dropping(connection: Any, item: Any, tables: Iterable[Table] | None) -> _pr
     connection_options.restore(connection)
     core = session_state(connection)
     wanted = item.tables.values() if tables is None else tables
-    dropped = {orphans.folded(table.name) for table in wanted}
+    dropped = {folded(table.name) for table in wanted}
     with _migrations.errors_of_sqlalchemy():
         if not _migrations.run_unnoticed(connection, foreign_keys.are_enforced(core)):
             return nullcontext()
@@ -46,7 +47,7 @@ def _dropping(connection: Any, item: Any, tables: Iterable[Table] | None) -> _pr
 
 
 async def _refuse_other_children(core: Executor, dropped: set[str]) -> None:
-    existing = {orphans.folded(name) for (name,) in await orphans.rows(core, orphans.TABLES)}
+    existing = {folded(name) for (name,) in await orphans.rows(core, orphans.TABLES)}
     for key in await orphans.keys_of(core):
         is_left_behind = key.parent in dropped and key.child not in dropped
         if is_left_behind and key.parent in existing and await orphans.is_used(core, key):

@@ -14,7 +14,7 @@ from typing import Any, Final
 from dqlite import _native, exceptions
 from dqlite._core import foreign_keys
 from dqlite._core.executor import RUN, Executor
-from dqlite._sql.text import unquoted, words
+from dqlite._sql.text import folded, unquoted, words
 from dqlite.sqlalchemy import _migrations
 from dqlite.sqlalchemy._connection import session_state
 from dqlite.sqlalchemy._migrations import orphans
@@ -90,7 +90,7 @@ async def _check_children(core: Executor, table: str) -> None:
         return
 
     for key in await orphans.keys_of(core):
-        is_child = key.parent == orphans.folded(table) and key.child != key.parent
+        is_child = key.parent == folded(table) and key.child != key.parent
         if is_child and key.on_delete in _CHANGING_ACTIONS and await orphans.is_used(core, key):
             text = (
                 f"DROP TABLE {table} would delete or change rows of {key.child}, which refers to "

@@ -14,7 +14,8 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from dqlite import _native, exceptions
 from dqlite._core.executor import Executor
-from dqlite._sql.text import CHANGING, classify, unquoted, words
+from dqlite._sql import programs
+from dqlite._sql.text import CHANGING, classify, folded, unquoted, words
 
 TABLES: Final = "SELECT name FROM sqlite_master WHERE type = 'table'"
 
@@ -34,9 +35,6 @@ _UNIQUE_COLUMNS: Final = """
 """
 
 _ROWS: Final = _native.Projection("all", "tuple", "raw")
-
-_KEEPS_ROW: Final = 0x40
-"""SQLite's OPFLAG_ISNOOP, which marks the ``Delete`` of an UPDATE that keeps the row id."""
 
 Orphans: TypeAlias = Counter[tuple[str, ...]]
 """The number of orphans for each value of a key. A rebuild can change row ids, but keeps this."""
@@ -123,26 +121,15 @@ class OrphanCheck:
         if program is None:
             return set(self._tables.values()), set(self._tables.values())
 
-        written: set[int] = set()
-        removes_keys = False
-        for _, opcode, p1, p2, p3, *_ in program:
-            if opcode == "OpenWrite" and p3 == 0:  # in the schema `main`
-                written.add(p2)
-            elif (opcode == "Clear" and p2 == 0) or (opcode == "Destroy" and p3 == 0):
-                written.add(p1)
-                removes_keys = True
-            elif opcode == "IdxDelete" or (opcode == "Delete" and not p2 & _KEEPS_ROW):
-                removes_keys = True
-
+        written, removes_keys = programs.writes_of(program)
         tables = {self._tables[page] for page in written if page in self._tables}
         return tables, tables if removes_keys else set()
 
     async def _program(self, sql: str) -> list[Any] | None:
         """Return SQLite's program, or None. Wrong SQL gets its error from the statement itself."""
         try:
-            names = _native.parameters(sql)
-            nulls = dict.fromkeys(names) if any(names) else (None,) * len(names)
-            program: list[Any] = await self._core.perform(_ROWS, f"EXPLAIN {sql}", (nulls,))
+            query, nulls = programs.explanation(sql)
+            program: list[Any] = await self._core.perform(_ROWS, query, (nulls,))
         except exceptions.Error:
             if self._core.broken:
                 raise
@@ -170,11 +157,6 @@ async def rows(core: Executor, sql: str, *parameters: Any) -> list[Any]:
     """Run a query that begins no transaction."""
     found: list[Any] = await core.perform(_ROWS, sql, (parameters,))
     return found
-
-
-def folded(name: str) -> str:
-    """Return a name in lower case. For SQLite, other letters than ASCII's have no case."""
-    return name.encode().lower().decode()
 
 
 async def referred_columns(core: Executor, key: Key) -> tuple[str, ...] | None:

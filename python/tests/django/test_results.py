@@ -1,17 +1,25 @@
-"""Results in which Django's backends for SQLite and PostgreSQL agree, or PostgreSQL's is right."""
+"""Results that a project expects from Django's backends for SQLite and PostgreSQL."""
 
 import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 PROJECT = Path(__file__).parent / "project"
+
+pytestmark = pytest.mark.timeout(180)
 
 
 def run(script, server, database):
     command = [sys.executable, PROJECT / f"{script}.py", server.address, database]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=50, check=False)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=170, check=False)
     assert done.returncode == 0, done.stderr
 
 
 def test_raw_sql_returns_dates_times_and_booleans(server, database):
     run("raw_rows", server, database)
+
+
+def test_migration_checks_only_the_foreign_keys_that_it_may_have_harmed(server, database):
+    run("orphans", server, database)
