@@ -12,6 +12,7 @@ from django.db import OperationalError
 from django.db.models.expressions import RawSQL
 from django.db.models.sql import compiler
 
+from dqlite.django._sql import decimals
 from dqlite.django._sql.expressions import REPLACEABLE, compiled
 
 __all__ = [
@@ -92,6 +93,18 @@ class SQLInsertCompiler(compiler.SQLInsertCompiler, SQLCompiler):
         """Run the statement."""
         return self._run(partial(super().execute_sql, *args, **kwargs))
 
+    def assemble_as_sql(self, fields: Any, value_rows: Any) -> Any:
+        """Return the placeholders and parameters of the rows, with rounded decimals."""
+        all_places = enumerate(map(decimals.places_of, fields))
+        columns = [(column, places) for column, places in all_places if places is not None]
+
+        if columns:
+            value_rows = [list(row) for row in value_rows]
+        for column, places in columns:
+            for row in value_rows:
+                row[column] = decimals.rounded(row[column], places)
+        return super().assemble_as_sql(fields, value_rows)
+
 
 class SQLDeleteCompiler(compiler.SQLDeleteCompiler, SQLCompiler):
     """DELETE."""
@@ -99,6 +112,17 @@ class SQLDeleteCompiler(compiler.SQLDeleteCompiler, SQLCompiler):
 
 class SQLUpdateCompiler(compiler.SQLUpdateCompiler, SQLCompiler):
     """UPDATE."""
+
+    def as_sql(self) -> Any:
+        """Return the SQL and its parameters, with rounded decimals."""
+        query: Any = self.query
+        values = query.values
+
+        query.values = [(decimals.rounding(field), *rest) for field, *rest in values]
+        try:
+            return super().as_sql()
+        finally:
+            query.values = values
 
     def execute_returning_sql(self, *args: Any, **kwargs: Any) -> Any:
         """Run the statement of ``save()``, since Django 6."""

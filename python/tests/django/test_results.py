@@ -23,3 +23,7 @@ def test_raw_sql_returns_dates_times_and_booleans(server, database):
 
 def test_migration_checks_only_the_foreign_keys_that_it_may_have_harmed(server, database):
     run("orphans", server, database)
+
+
+def test_writes_round_decimals_to_their_places(server, database):
+    run("decimals", server, database)

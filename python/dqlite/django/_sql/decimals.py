@@ -1,0 +1,132 @@
+# pyright: basic
+"""Rounds what is stored in a ``DecimalField`` to its places, as PostgreSQL's columns do.
+
+SQLite computes with binary fractions. It would store 0.30 - 0.10 as 0.19999999999999998, which
+reads as 0.20, but is not equal to it in a filter. Halves round away from zero.
+"""
+
+from __future__ import annotations
+
+import decimal
+from typing import Any, Final
+
+from django.core.exceptions import FieldError
+from django.db.models import Case, DecimalField, Expression, Func, Value
+from django.db.models.expressions import CombinedExpression
+
+from dqlite.django._sql.expressions import Compiled
+
+_HALF_UP: Final = decimal.Context(prec=decimal.MAX_PREC, rounding=decimal.ROUND_HALF_UP)
+
+_MAX_PLACES: Final = 290
+"""With more, `_ROUNDED` would overflow."""
+
+_DIGITS: Final = "CAST(printf('%%.15g', {}) AS NUMERIC)"
+"""The 15 digits of a number that are right, as the very number that a parameter with them gives."""
+
+# A half is often computed a little too small, so two steps remove that error before the rounding.
+# `_DIGITS` does it for 1.005 * 100. The error of 100.00 - 99.995 is that of its larger operands,
+# hence the six digits behind the last place.
+_UNITS: Final = f"round(round({_DIGITS.format('{x} * 1e{places}')}, 6))"
+
+# The casts let text compare as a number. NULL stays, and so does an integer with more digits.
+# `x` is repeated, because SQLite would run a subquery with `Random()` only once for all rows.
+_ROUNDED: Final = (
+    "CASE WHEN {x} BETWEEN CAST(-1e15 AS REAL) AND CAST(1e15 AS REAL)"
+    f" THEN {_DIGITS.format(_UNITS + ' / 1e{places}')} ELSE {{x}} END"
+)
+
+
+def places_of(field: Any) -> int | None:
+    """Return the decimal places of a field's column, or None if it is not rounded."""
+    while field is not None and field.is_relation:
+        field = field.target_field
+
+    if not isinstance(field, DecimalField) or field.decimal_places is None:
+        return None
+    places = int(field.decimal_places)
+    return places if places <= _MAX_PLACES else None
+
+
+def rounded(value: Any, places: int) -> Any:
+    """Round a parameter or a resolved expression that a field has prepared for the database."""
+    if isinstance(value, decimal.Decimal):
+        if value.is_finite() and int(value.as_tuple().exponent) < -places:
+            return value.quantize(decimal.Decimal(1).scaleb(-places), context=_HALF_UP)
+        return value
+
+    # `bulk_update` has a branch for each row. Their parameters need no SQL.
+    if type(value) is Case:
+        case: Any = value.copy()
+        case.cases = [when.copy() for when in case.cases]
+        for when in case.cases:
+            when.result = rounded(when.result, places)
+        case.default = rounded(case.default, places)
+        return case
+
+    return _Rounded(value, places) if hasattr(value, "as_sql") else value
+
+
+def rounding(field: Any) -> Any:
+    """Return what stands for a field in an update, where only the field sees a prepared value."""
+    places = places_of(field)
+    return field if places is None else _RoundingField(field, places)
+
+
+class _RoundingField:
+    def __init__(self, field: Any, places: int) -> None:
+        self._field, self._places = field, places
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._field, name)
+
+    def get_db_prep_save(self, value: Any, connection: Any) -> Any:
+        return rounded(self._field.get_db_prep_save(value, connection=connection), self._places)
+
+
+class _Rounded(Expression):
+    def __init__(self, source: Any, places: int) -> None:
+        super().__init__()
+        self.source, self.places = source, places
+
+    def get_source_expressions(self) -> Any:
+        return [self.source]
+
+    def set_source_expressions(self, exprs: Any) -> None:
+        (self.source,) = exprs
+
+    def as_sql(self, compiler: Any, connection: Any) -> Compiled:  # pyright: ignore[reportIncompatibleMethodOverride]
+        sql, params = compiler.compile(_with_fractions(self.source))
+
+        is_value = isinstance(self.source, Value)
+        if is_value and all(isinstance(it, (decimal.Decimal, int)) for it in params):
+            return sql, tuple(rounded(it, self.places) for it in params)
+
+        sql = _ROUNDED.format(x=f"({sql})", places=self.places)
+        return sql, tuple(params) * _ROUNDED.count("{x}")
+
+
+def _with_fractions(node: Any) -> Any:
+    """Return an expression whose divisions of decimals keep their fraction.
+
+    SQLite stores 5.00 as an integer, and half of that would be 2.
+    """
+    sources = node.get_source_expressions() if hasattr(node, "get_source_expressions") else []
+    changed = [_with_fractions(source) for source in sources]
+
+    is_division = type(node) is CombinedExpression and node.connector == node.DIV
+    if is_division and any(map(_is_decimal, sources)):
+        changed[0] = Func(changed[0], template="CAST(%(expressions)s AS REAL)")
+
+    if all(new is old for new, old in zip(changed, sources, strict=True)):
+        return node
+    copy = node.copy()
+    copy.set_source_expressions(changed)
+    return copy
+
+
+def _is_decimal(node: Any) -> bool:
+    try:
+        return isinstance(node.output_field, DecimalField)
+    except FieldError:  # Django cannot tell, as for a decimal times a float
+        return False
