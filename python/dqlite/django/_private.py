@@ -29,6 +29,7 @@ from django.db.backends.base.creation import BaseDatabaseCreation
 from django.db.backends.sqlite3.base import DatabaseWrapper
 from django.db.backends.sqlite3.operations import DatabaseOperations
 from django.db.migrations.executor import MigrationExecutor
+from django.db.models import Q, UniqueConstraint
 from django.db.models.signals import post_migrate
 from django.db.transaction import Atomic, non_atomic_requests
 
@@ -159,6 +160,19 @@ def wrapping_progress(executor: Any, wrapper: Wrapper) -> Generator[None]:
         yield
     finally:
         executor.progress_callback = report
+
+
+# Constraints.
+
+
+def wrap_validation(wrapper: Wrapper) -> None:
+    """Wrap the functions that ask the database whether a row meets a constraint. Call this once."""
+    wrapped = [(Q, "check"), (UniqueConstraint, "validate")]
+    for owner, name in wrapped:
+        _require(owner, name)
+
+    for owner, name in wrapped:
+        _wrap(owner, name, wrapper)
 
 
 # Requests.

@@ -12,7 +12,7 @@ from django.db import OperationalError
 from django.db.models.expressions import RawSQL
 from django.db.models.sql import compiler
 
-from dqlite.django._sql import decimals
+from dqlite.django._sql import decimals, letter_case
 from dqlite.django._sql.expressions import REPLACEABLE, compiled
 
 __all__ = [
@@ -50,24 +50,33 @@ class SQLCompiler(compiler.SQLCompiler):
 
     def compile(self, node: Any) -> Any:
         """Return the SQL of an expression and its parameters."""
-        is_replaceable = isinstance(node, REPLACEABLE)
-        expression = compiled(node, self, self.connection) if is_replaceable else None
+        expression = None
+        if isinstance(node, REPLACEABLE):
+            expression = compiled(node, self, self.connection)
+        elif isinstance(node, letter_case.LOOKUPS):
+            expression = letter_case.compiled(node, self, self.connection)
         return super().compile(node) if expression is None else expression
 
     def _run(self, execute: Callable[[], Any]) -> Any:
         """Compile and run a statement; again in plain SQL if the node lacks a built-in function.
 
-        After a failover, the leader may be an upstream node. The failed statement has changed
-        nothing.
+        After a failover, the leader may be an older or upstream node. The failed statement has
+        changed nothing.
         """
         features = self.connection.features
         try:
             return self._run_once(execute)
         except OperationalError as error:
-            if not (_LACKING.search(str(error)) and features.prefers_built_in_functions):
+            lacks_fold = letter_case.lacks_fold(error)
+            lacks_other = _LACKING.search(str(error)) and features.prefers_built_in_functions
+            if not (lacks_fold or lacks_other):
                 raise
+
+        # The next statement tries the function again, because its node may be upgraded by then.
+        if lacks_fold:
+            return letter_case.without_fold(partial(self._run, execute))
         features.prefers_built_in_functions = False
-        return self._run_once(execute)
+        return self._run(execute)
 
     def _run_once(self, execute: Callable[[], Any]) -> Any:
         """Run a statement on a cursor that converts nothing, unless it has raw columns."""

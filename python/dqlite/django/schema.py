@@ -14,6 +14,7 @@ from django.db.backends.sqlite3 import schema as sqlite
 from django.db.transaction import Atomic, atomic
 
 from dqlite import _native
+from dqlite.django._sql import letter_case
 
 __all__ = ["DatabaseSchemaEditor"]
 
@@ -78,6 +79,11 @@ class DatabaseSchemaEditor(sqlite.DatabaseSchemaEditor):
             except BaseException as error:
                 self._abort(type(error), error, error.__traceback__)
                 raise
+
+    def db_default_sql(self, field: Any) -> Any:
+        """Return the SQL of a column's default, without a function that other programs lack."""
+        base: Any = super()
+        return letter_case.for_schema(base.db_default_sql, field)
 
     def _check_foreign_keys(self) -> None:
         wrapper: Any = self.connection

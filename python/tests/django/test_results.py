@@ -27,3 +27,7 @@ def test_migration_checks_only_the_foreign_keys_that_it_may_have_harmed(server, 
 
 def test_writes_round_decimals_to_their_places(server, database):
     run("decimals", server, database)
+
+
+def test_lookups_ignore_the_case_of_all_letters_and_schemas_keep_their_meaning(server, database):
+    run("letter_case", server, database)

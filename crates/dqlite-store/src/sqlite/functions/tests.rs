@@ -55,6 +55,7 @@ fn scalar_functions_give_known_results() {
         ("rpad('a', 9223372036854775807, '')", "'a'"),
         ("repeat('ab', 2.0) || repeat('c', -1)", "'abab'"),
         ("reverse('äb')", "'bä'"),
+        ("dqlite_fold_case('aüßσςıᾳᾼ%')", "'AÜßΣΣıᾳᾳ%'"),
         ("bitxor(6, '3')", "5"),
         ("round(cot(1), 3)", "0.642"),
         ("rand() BETWEEN 0 AND 1", "1"),

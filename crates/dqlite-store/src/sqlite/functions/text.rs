@@ -1,10 +1,10 @@
-//! Functions that pad, repeat and reverse text. Lengths count characters.
+//! Functions that pad, repeat and reverse text, and fold its case. Lengths count characters.
 
 use rusqlite::functions::Context;
 use rusqlite::{Connection, Result};
 
 use super::add_pure;
-use super::arguments::{PART_BYTES, check_interrupt, integer, reserve_result, text};
+use super::arguments::{PART_BYTES, bytes, check_interrupt, integer, reserve_result, text};
 use crate::sqlite::limits::memory::Charge;
 
 pub(super) fn add(sqlite: &Connection) -> Result<()> {
@@ -22,7 +22,35 @@ pub(super) fn add(sqlite: &Connection) -> Result<()> {
         let mut charge = Charge::default();
         reserve_result(&mut charge, text.len())?;
         collect(text.chars().rev())
+    })?;
+    add_pure(sqlite, "dqlite_fold_case", 1, |call| {
+        // `LIKE` accepts text that is not UTF-8, so one such row must not fail a search.
+        let bytes = bytes(call, 0);
+        let mut charge = Charge::default();
+        reserve_result(&mut charge, bytes.len())?;
+        collect(String::from_utf8_lossy(&bytes).chars().map(folded))
     })
+}
+
+/// The same character for all cases of a letter. Django's `_sql/letter_case.py` has the same rule.
+fn folded(letter: char) -> char {
+    if letter.is_ascii() {
+        return letter.to_ascii_uppercase();
+    }
+
+    // The upper case of both `ᾳ` and `ᾼ` has two letters.
+    let other = single(letter.to_uppercase()).or_else(|| single(letter.to_lowercase()));
+
+    // As for `LIKE`, `ı` is no case of `I`.
+    other.filter(|it| !it.is_ascii()).unwrap_or(letter)
+}
+
+fn single(mut letters: impl ExactSizeIterator<Item = char>) -> Option<char> {
+    if letters.len() == 1 {
+        letters.next()
+    } else {
+        None
+    }
 }
 
 /// The text, cut to the wanted length, and what it then lacks.
