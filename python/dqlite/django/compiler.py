@@ -104,7 +104,7 @@ class SQLInsertCompiler(compiler.SQLInsertCompiler, SQLCompiler):
 
     def assemble_as_sql(self, fields: Any, value_rows: Any) -> Any:
         """Return the placeholders and parameters of the rows, with rounded decimals."""
-        all_places = enumerate(map(decimals.places_of, fields))
+        all_places = enumerate(decimals.places_of(field, self.connection) for field in fields)
         columns = [(column, places) for column, places in all_places if places is not None]
 
         if columns:
@@ -127,7 +127,7 @@ class SQLUpdateCompiler(compiler.SQLUpdateCompiler, SQLCompiler):
         query: Any = self.query
         values = query.values
 
-        query.values = [(decimals.rounding(field), *rest) for field, *rest in values]
+        query.values = [(decimals.rounding(it, self.connection), *rest) for it, *rest in values]
         try:
             return super().as_sql()
         finally:

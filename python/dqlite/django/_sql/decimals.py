@@ -11,10 +11,10 @@ import decimal
 from typing import Any, Final
 
 from django.core.exceptions import FieldError
-from django.db.models import Case, DecimalField, Expression, Func, Value
-from django.db.models.expressions import CombinedExpression
+from django.db.models import Case, DecimalField, Expression, ForeignKey, Func, Value
+from django.db.models.expressions import Col, CombinedExpression
 
-from dqlite.django._sql.expressions import Compiled
+from dqlite.django._sql.expressions import Compiled, named
 
 _HALF_UP: Final = decimal.Context(prec=decimal.MAX_PREC, rounding=decimal.ROUND_HALF_UP)
 
@@ -27,29 +27,36 @@ _DIGITS: Final = "CAST(printf('%%.15g', {}) AS NUMERIC)"
 # A half is often computed a little too small, so two steps remove that error before the rounding.
 # `_DIGITS` does it for 1.005 * 100. The error of 100.00 - 99.995 is that of its larger operands,
 # hence the six digits behind the last place.
-_UNITS: Final = f"round(round({_DIGITS.format('{x} * 1e{places}')}, 6))"
+_UNITS: Final = f"round(round({_DIGITS.format('x * 1e{places}')}, 6))"
 
 # The casts let text compare as a number. NULL stays, and so does an integer with more digits.
-# `x` is repeated, because SQLite would run a subquery with `Random()` only once for all rows.
 _ROUNDED: Final = (
-    "CASE WHEN {x} BETWEEN CAST(-1e15 AS REAL) AND CAST(1e15 AS REAL)"
-    f" THEN {_DIGITS.format(_UNITS + ' / 1e{places}')} ELSE {{x}} END"
+    "CASE WHEN x BETWEEN CAST(-1e15 AS REAL) AND CAST(1e15 AS REAL)"
+    f" THEN {_DIGITS.format(_UNITS + ' / 1e{places}')} ELSE x END"
 )
 
 
-def places_of(field: Any) -> int | None:
+def places_of(field: Any, connection: Any) -> int | None:
     """Return the decimal places of a field's column, or None if it is not rounded."""
-    while field is not None and field.is_relation:
+    while isinstance(field, ForeignKey):
         field = field.target_field
 
     if not isinstance(field, DecimalField) or field.decimal_places is None:
         return None
+
+    # A subclass may keep more digits in a column of another type, such as text.
+    if field.db_type(connection) != connection.data_types["DecimalField"]:
+        return None
+
     places = int(field.decimal_places)
     return places if places <= _MAX_PLACES else None
 
 
-def rounded(value: Any, places: int) -> Any:
-    """Round a parameter or a resolved expression that a field has prepared for the database."""
+def rounded(value: Any, places: int, column: Col | None = None) -> Any:
+    """Round a parameter or a resolved expression that a field has prepared for the database.
+
+    An update must name its `column`.
+    """
     if isinstance(value, decimal.Decimal):
         if value.is_finite() and int(value.as_tuple().exponent) < -places:
             return value.quantize(decimal.Decimal(1).scaleb(-places), context=_HALF_UP)
@@ -60,16 +67,16 @@ def rounded(value: Any, places: int) -> Any:
         case: Any = value.copy()
         case.cases = [when.copy() for when in case.cases]
         for when in case.cases:
-            when.result = rounded(when.result, places)
-        case.default = rounded(case.default, places)
+            when.result = rounded(when.result, places, column)
+        case.default = rounded(case.default, places, column)
         return case
 
-    return _Rounded(value, places) if hasattr(value, "as_sql") else value
+    return _Rounded(value, places, column) if hasattr(value, "as_sql") else value
 
 
-def rounding(field: Any) -> Any:
+def rounding(field: Any, connection: Any) -> Any:
     """Return what stands for a field in an update, where only the field sees a prepared value."""
-    places = places_of(field)
+    places = places_of(field, connection)
     return field if places is None else _RoundingField(field, places)
 
 
@@ -81,13 +88,14 @@ class _RoundingField:
         return getattr(self._field, name)
 
     def get_db_prep_save(self, value: Any, connection: Any) -> Any:
-        return rounded(self._field.get_db_prep_save(value, connection=connection), self._places)
+        prepared = self._field.get_db_prep_save(value, connection=connection)
+        return rounded(prepared, self._places, Col(None, self._field))
 
 
 class _Rounded(Expression):
-    def __init__(self, source: Any, places: int) -> None:
+    def __init__(self, source: Any, places: int, column: Col | None) -> None:
         super().__init__()
-        self.source, self.places = source, places
+        self.source, self.places, self.column = source, places, column
 
     def get_source_expressions(self) -> Any:
         return [self.source]
@@ -102,8 +110,10 @@ class _Rounded(Expression):
         if is_value and all(isinstance(it, (decimal.Decimal, int)) for it in params):
             return sql, tuple(rounded(it, self.places) for it in params)
 
-        sql = _ROUNDED.format(x=f"({sql})", places=self.places)
-        return sql, tuple(params) * _ROUNDED.count("{x}")
+        # Without a column of the row, SQLite would run the subquery only once, and `Random()` would
+        # give all rows the same number.
+        column = "NULL" if self.column is None else compiler.compile(self.column)[0]
+        return named("x former", _ROUNDED.format(places=self.places), sql, column), params
 
 
 def _with_fractions(node: Any) -> Any:

@@ -7,7 +7,8 @@ import django
 from django.conf import settings
 from django.db import connection, models
 from django.db.models import Case, F, OuterRef, Subquery, Value, When
-from django.db.models.functions import Random
+from django.db.models.functions import Coalesce, Random
+from django.test.utils import CaptureQueriesContext
 
 HOST, NAME = sys.argv[1:]
 
@@ -15,8 +16,19 @@ settings.configure(DATABASES={"default": {"ENGINE": "dqlite.django", "NAME": NAM
 django.setup()
 
 
+class ExactField(models.DecimalField):
+    """Keeps more than 15 digits, as text."""
+
+    def get_internal_type(self):
+        return "TextField"
+
+    def get_db_prep_value(self, value, *_, **__):
+        return None if value is None else str(value)
+
+
 class Account(models.Model):  # noqa: DJ008 - never shown
     balance = models.DecimalField(max_digits=20, decimal_places=2, null=True)
+    coins = ExactField(max_digits=40, decimal_places=18, null=True)
 
     class Meta:
         app_label = "shop"
@@ -111,6 +123,24 @@ def each_row_gets_its_own_random_number():
     assert ACCOUNTS.values("balance").distinct().count() > 1
 
 
+def subquery_is_sent_and_run_once():
+    opened(1)
+    same = ACCOUNTS.filter(pk=OuterRef("pk")).values("balance")
+    with CaptureQueriesContext(connection) as queries:
+        ACCOUNTS.update(balance=Coalesce(Subquery(same), Decimal(0)) + 1)
+
+    assert has(2)
+    assert queries[0]["sql"].count('FROM "shop_account"') == 1
+
+
+def column_of_another_type_is_not_rounded():
+    account = opened(1)
+    account.coins = Decimal("1.123456789012345678")
+    ACCOUNTS.bulk_update([account], ["coins"])
+    ACCOUNTS.update(coins=F("coins"))
+    assert ACCOUNTS.get().coins == "1.123456789012345678"
+
+
 with connection.schema_editor() as editor:
     editor.create_model(Account)
     editor.create_model(Savings)
@@ -119,3 +149,5 @@ guarded_withdrawals_empty_the_account()
 expressions_have_the_results_of_postgresql()
 each_way_to_write_rounds()
 each_row_gets_its_own_random_number()
+subquery_is_sent_and_run_once()
+column_of_another_type_is_not_rounded()
