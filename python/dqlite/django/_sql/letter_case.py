@@ -7,7 +7,7 @@ SQLite's LIKE knows only that of ASCII.
 |---|---|
 | a value whose other letters have no case | Django's LIKE |
 | any other value | GLOB with all cases of each letter, which every server runs |
-| an expression | both sides pass through the node's `FOLD` |
+| an expression, or a value that is too long for GLOB | both sides pass through the node's `FOLD` |
 
 Schemas keep Django's LIKE. Each rebuild of a table compiles its constraints, indexes and generated
 columns again, and must not change which rows they accept.
@@ -23,7 +23,7 @@ from contextvars import ContextVar
 from functools import cache
 from typing import Any, Final
 
-from django.db.models import lookups
+from django.db.models import Value, lookups
 from django.db.models.expressions import Col
 
 from dqlite.django._sql.expressions import Compiled
@@ -40,6 +40,12 @@ _PART_OF_LIKE: Final = re.compile(r"\\?.", re.DOTALL)
 _ESCAPED: Final = re.compile(r"\\(.)", re.DOTALL)
 _WILDCARDS: Final = {"%": "*", "_": "?"}
 
+_OPERATORS: Final = (lookups.BuiltinLookup.get_rhs_op, lookups.PatternLookup.get_rhs_op)
+
+_MAX_PATTERN_BYTES: Final = 50_000
+"""SQLite's limit for LIKE and GLOB."""
+_MAX_BEGINNINGS: Final = 8
+
 _LETTERS_END: Final = 0x20000
 """Unicode's later planes have no letters with a case."""
 
@@ -50,11 +56,15 @@ def compiled(lookup: Any, compiler: Any, connection: Any) -> Compiled | None:
     if not compiler.query.alias_cols or _IS_FOR_SCHEMA.get():
         return None
 
-    has_own_sql = type(lookup).as_sql is not lookups.BuiltinLookup.as_sql
-    if has_own_sql or hasattr(lookup, "as_sqlite") or isinstance(lookup, lookups.UUIDTextMixin):
+    kind = type(lookup)
+    if kind.as_sql is not lookups.BuiltinLookup.as_sql or kind.get_rhs_op not in _OPERATORS:
+        return None  # a package's own SQL
+    if hasattr(lookup, "as_sqlite") or isinstance(lookup, lookups.UUIDTextMixin):
         return None
 
-    if lookup.rhs_is_direct_value() and not lookup.bilateral_transforms:
+    # Only `iexact` sends a `Value` as the whole pattern.
+    is_pattern = isinstance(lookup, lookups.IExact) and isinstance(lookup.rhs, Value)
+    if (is_pattern or lookup.rhs_is_direct_value()) and not lookup.bilateral_transforms:
         return _with_value(lookup, compiler, connection)
     return None if _LACKS_FOLD.get() else _with_expression(lookup, compiler, connection)
 
@@ -93,13 +103,31 @@ def _with_value(lookup: Any, compiler: Any, connection: Any) -> Compiled | None:
 
     lhs, params = lookup.process_lhs(compiler, connection)
     parts = _PART_OF_LIKE.findall(pattern)
-    sql, params = f"{lhs} GLOB %s", (*params, "".join(map(_in_glob, parts)))
-    if not isinstance(lookup.lhs, Col):
-        return sql, params
+    glob = "".join(map(_in_glob, parts))
+
+    if len(glob.encode(errors="replace")) > _MAX_PATTERN_BYTES:
+        like = lookup.get_rhs_op(connection, f"{FOLD}(%s)")
+        sql = f"{FOLD}(CAST({lhs} AS TEXT)) {like}"
+        return None if _LACKS_FOLD.get() else (sql, (*params, pattern))
+
+    if params or not isinstance(lookup.lhs, Col) or parts[0] in _WILDCARDS:
+        return f"{lhs} GLOB %s", (*params, glob)
 
     # Unlike this GLOB, LIKE can find the first letters in an index with the collation NOCASE.
-    wider = "".join("_" if _is_beyond_like(part[-1]) else part for part in parts)
-    return f"({lhs} {lookup.get_rhs_op(connection, rhs)} AND {sql})", (wider, *params)
+    beginnings = _beginnings(parts)
+    likes = " OR ".join([f"{lhs} {connection.operators['istartswith']}"] * len(beginnings))
+    return f"(({likes}) AND {lhs} GLOB %s)", (*beginnings, glob)
+
+
+def _beginnings(parts: list[str]) -> list[str]:
+    """Return a few patterns for LIKE, of which each match has one: ``Öl%`` and ``öl%``."""
+    found = [""]
+    for part in parts:
+        cases = _cases_of(part[-1]) if _is_beyond_like(part[-1]) else [part]
+        if part in _WILDCARDS or len(found) * len(cases) > _MAX_BEGINNINGS:
+            break
+        found = [beginning + case for beginning in found for case in cases]
+    return [f"{beginning}%" for beginning in found]
 
 
 def _with_expression(lookup: Any, compiler: Any, connection: Any) -> Compiled:

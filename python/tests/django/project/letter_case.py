@@ -9,7 +9,7 @@ from django.core.exceptions import ValidationError
 from django.db import IntegrityError, connection, models
 from django.db.models import Case, F, Max, Q, Value, When
 from django.db.models.functions import Collate, Concat
-from django.db.models.lookups import IExact
+from django.db.models.lookups import IContains, IExact
 
 HOST, NAME = sys.argv[1:]
 
@@ -46,6 +46,8 @@ CASES = [
     ("üa", "Ü_", "0000"),
     ("üa", "Ü%", "0000"),
     ("ü\nö", "Ü\nÖ", "1111"),
+    ("Ю" + "Я" * 9000, "ю" + "я" * 9000, "1111"),
+    ("Ю" + "Я" * 9000, "ю" + "я" * 8999 + "_", "0000"),
     ("ü", "", "0111"),
     (None, "ü", "0000"),
 ]
@@ -82,8 +84,28 @@ def values_and_expressions_agree_on_each_letter():
 def index_with_nocase_still_helps():
     with connection.schema_editor() as editor:
         editor.add_index(Word, models.Index(Collate("text", "nocase"), name="by_text"))
-    for term in "miller", "müller":
-        assert "USING INDEX by_text" in WORDS.filter(text__iexact=term).explain()
+    for term in "miller", "müller", "Öl", "Москва", Value("miller"), Value("Öl"):
+        assert "USING INDEX by_text" in WORDS.filter(text__iexact=term).explain(), term
+    assert "USING INDEX by_text" in WORDS.filter(text__istartswith="Ö").explain()
+
+    WORDS.update(text="Потоп_1")
+    assert matches("text", "пОТОП_1") == "1111"
+    assert matches("text", "п") == "0110"
+
+
+def lookups_of_packages_keep_their_meaning():
+    class Lacks(IContains):
+        def get_rhs_op(self, _, rhs):
+            return f"NOT LIKE {rhs}"
+
+    class WithoutHyphens(IExact):
+        def process_lhs(self, *args):
+            sql, params = super().process_lhs(*args)
+            return f"replace({sql}, %s, '')", [*params, "-"]
+
+    WORDS.update(text="Öl-Bad")
+    assert WORDS.filter(Lacks(F("text"), "ü")).exists()
+    assert WORDS.filter(WithoutHyphens(F("text"), "ölbad")).exists()
 
 
 def node_without_the_function_knows_ascii():
@@ -165,5 +187,6 @@ lookups_have_the_results_of_postgresql()
 lookups_work_in_each_part_of_a_query()
 values_and_expressions_agree_on_each_letter()
 index_with_nocase_still_helps()
+lookups_of_packages_keep_their_meaning()
 node_without_the_function_knows_ascii()
 schemas_keep_their_meaning()
