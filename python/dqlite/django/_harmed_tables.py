@@ -36,8 +36,8 @@ _UNIQUE_INDEXES: Final = """
 """
 """Those that DROP INDEX can remove."""
 
-_EXPLAINED: Final = CHANGING | {"drop"}
-_SEEN_IN_SCHEMA: Final = frozenset({"alter", "create"})
+_EXPLAINED: Final = CHANGING | {"alter", "drop"}
+"""A column that is dropped and added again has the same key in the schema, but other values."""
 _KEEP_PROGRAMS: Final = frozenset({"begin", "commit", "end", "release", "savepoint"})
 _HARMLESS: Final = _KEEP_PROGRAMS | {"analyze", "explain", "pragma", "reindex", "rollback"}
 """The verbs of statements that change no row and no key."""
@@ -86,7 +86,7 @@ class HarmedTables:
             return
 
         verb = _native.statement_verb(sql)
-        may_harm = verb in _EXPLAINED or verb in _SEEN_IN_SCHEMA
+        may_harm = verb in _EXPLAINED or verb == "create"  # the schema shows what is new
 
         if may_harm and self._before is None:
             self._before = self._read_schema()
@@ -109,6 +109,10 @@ class HarmedTables:
         # After a new trigger or its rollback, the same text writes other tables.
         if verb not in CHANGING and verb not in _KEEP_PROGRAMS:
             self._explained.clear()
+
+    def include_all(self) -> None:
+        """Take each table for harmed."""
+        self._is_unsure = True
 
     def names(self) -> list[str] | None:
         """Return the tables to check, or None for all."""

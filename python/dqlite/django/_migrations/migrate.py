@@ -21,14 +21,22 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from django.db import DEFAULT_DB_ALIAS, OperationalError, connections
+from django.db.migrations.operations.base import OperationCategory
 
 from dqlite._core.coordination.migration_lease import Say, say_on_stderr
 from dqlite.django import _private
 from dqlite.django._migrations.state import MigrationState
 from dqlite.django.schema import migration_transaction
+
+_OF_SCHEMA: Final = (
+    OperationCategory.ADDITION,
+    OperationCategory.ALTERATION,
+    OperationCategory.REMOVAL,
+)
+"""The operations that send the same statements in each run."""
 
 
 def install() -> None:
@@ -102,7 +110,12 @@ def _run_migration(
                 return run()
 
         # The connection guards each write of this migration on its own.
-        return run()
+        with migrations.watching_tables() as tables:
+            # A failed run has committed its orphans, and code that skips finished work would not
+            # write their tables again. This check holds no write lock.
+            if any(it.category not in _OF_SCHEMA for it in migration.operations):
+                tables.include_all()
+            return run()
 
 
 def _lease(connection: Any, say: Say = say_on_stderr) -> AbstractContextManager[bool]:

@@ -9,6 +9,7 @@ import django
 from django.conf import settings
 from django.db import DatabaseError, connection, migrations, models, transaction
 from django.db.migrations.executor import MigrationExecutor
+from django.db.migrations.operations.base import OperationCategory
 from django.db.migrations.state import ProjectState
 
 HOST, NAME = sys.argv[1:]
@@ -27,6 +28,7 @@ SHOP = [
     migrations.RunSQL("""
         INSERT INTO shop_customer VALUES (1, 'ann'), (2, 'bob');
         INSERT INTO shop_sale VALUES (1, 1);
+        ALTER TABLE shop_sale ADD seller REFERENCES shop_customer (id);
         CREATE TABLE country (code text);
         CREATE UNIQUE INDEX by_code ON country (code);
         CREATE TABLE "a ""city"" " (id integer PRIMARY KEY, country REFERENCES COUNTRY (code));
@@ -63,6 +65,13 @@ def python(work):
     return migrations.RunPython(lambda apps, _: work(apps.get_model("shop", "Sale").objects))
 
 
+def alteration(work):
+    """Return an operation of a package that says of itself that it only alters the schema."""
+    operation = python(work)
+    operation.category = OperationCategory.ALTERATION
+    return operation
+
+
 def through_cursor(call, *args):
     return python(lambda _: getattr(connection.cursor(), call)(*args))
 
@@ -90,7 +99,7 @@ def orphans_are_found():
         sql("DELETE FROM shop_customer"),
         sql("UPDATE shop_customer SET id = id + 10"),
         sql("REPLACE INTO shop_customer VALUES (3, 'ann')"),
-        sql("WITH it AS (SELECT 9) INSERT INTO shop_sale SELECT 2, * FROM it"),
+        sql("WITH it AS (SELECT 9) INSERT INTO shop_sale SELECT 2, *, NULL FROM it"),
         python(lambda sales: sales.create(buyer_id=9)),
         python(lambda sales: sales.update(buyer_id=9)),
         through_cursor("executemany", "UPDATE shop_sale SET buyer_id = %(to)s", [{"to": 9}]),
@@ -101,6 +110,10 @@ def orphans_are_found():
         sql(*swap),
         sql(*under_another_name),
         sql("ALTER TABLE shop_sale ADD note REFERENCES shop_note (id) DEFAULT 9"),
+        sql(
+            "ALTER TABLE shop_sale DROP seller",
+            "ALTER TABLE shop_sale ADD seller REFERENCES shop_customer (id) DEFAULT 9",
+        ),
     ]:
         assert "row in table 'shop_sale'" in refusal(operation), operation
 
@@ -121,7 +134,17 @@ def all_tables_are_checked_after_an_unseen_write():
         connection.close()
         connection.cursor().execute(NEW_NOTE)
 
-    assert "row in table 'unrelated'" in refusal(python(write_on_next_connection), atomic=False)
+    assert "row in table 'unrelated'" in refusal(alteration(write_on_next_connection), atomic=False)
+
+
+def second_run_finds_what_the_first_has_committed():
+    def add_sale(sales):
+        if not sales.filter(buyer_id=9).exists():
+            sales.create(buyer_id=9)
+
+    for _ in range(2):
+        assert "invalid foreign key" in refusal(python(add_sale), atomic=False)
+    connection.cursor().execute("DELETE FROM shop_sale WHERE buyer_id = 9")
 
 
 def other_tables_are_not_checked():
@@ -130,7 +153,7 @@ def other_tables_are_not_checked():
             with transaction.atomic():
                 sales.create(buyer_id=sales.select_for_update().earliest("id").buyer_id)
 
-    state = migrate(STATE, [python(in_blocks)], atomic=False)
+    state = migrate(STATE, [alteration(in_blocks)], atomic=False)
     migrate(
         state,
         [
@@ -152,4 +175,5 @@ with connection.constraint_checks_disabled():
 
 orphans_are_found()
 all_tables_are_checked_after_an_unseen_write()
+second_run_finds_what_the_first_has_committed()
 other_tables_are_not_checked()
