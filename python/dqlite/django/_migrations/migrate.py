@@ -110,6 +110,7 @@ def _run_migration(
                 return run()
 
         # The connection guards each write of this migration on its own.
+        connection.ensure_connection()
         with migrations.watching_tables() as tables:
             # A failed run has committed its orphans, and code that skips finished work would not
             # write their tables again. This check holds no write lock.
