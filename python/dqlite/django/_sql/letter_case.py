@@ -25,6 +25,7 @@ from typing import Any, Final
 
 from django.db.models import Value, lookups
 from django.db.models.expressions import Col
+from django.db.models.fields.json import KeyTransformIExact
 
 from dqlite.django._sql.expressions import Compiled
 
@@ -40,6 +41,8 @@ _PART_OF_LIKE: Final = re.compile(r"\\?.", re.DOTALL)
 _ESCAPED: Final = re.compile(r"\\(.)", re.DOTALL)
 _WILDCARDS: Final = {"%": "*", "_": "?"}
 
+_COMPARISONS: Final = (lookups.BuiltinLookup.as_sql, KeyTransformIExact.as_sql)
+"""In Django 6.1, the second differs from the first, but only for None, which keeps Django's SQL."""
 _OPERATORS: Final = (lookups.BuiltinLookup.get_rhs_op, lookups.PatternLookup.get_rhs_op)
 
 _MAX_PATTERN_BYTES: Final = 50_000
@@ -57,7 +60,7 @@ def compiled(lookup: Any, compiler: Any, connection: Any) -> Compiled | None:
         return None
 
     kind = type(lookup)
-    if kind.as_sql is not lookups.BuiltinLookup.as_sql or kind.get_rhs_op not in _OPERATORS:
+    if kind.as_sql not in _COMPARISONS or kind.get_rhs_op not in _OPERATORS:
         return None  # a package's own SQL
     if hasattr(lookup, "as_sqlite") or isinstance(lookup, lookups.UUIDTextMixin):
         return None
