@@ -28,10 +28,13 @@ from dqlite._core.transaction_control import TransactionControl
 from dqlite._frameworks.embedding import Embedding
 from dqlite._sql.parameters import converted, is_repeatable
 from dqlite.django import _private, _settings
+from dqlite.django._harmed_tables import HarmedTables
 from dqlite.django._migrations import migrate
 from dqlite.django._migrations.state import MigrationState
+from dqlite.django._raw_rows import ConvertingCursor
 from dqlite.django._settings import checks, server
 from dqlite.django._settings.shared_options import shared_options
+from dqlite.django._sql import letter_case
 from dqlite.django._transactions import atomic_requests, requests
 from dqlite.django._transactions.driver import DriverConnection
 from dqlite.django._transactions.modes import Purpose, TransactionModes
@@ -47,6 +50,7 @@ __all__ = ["CursorWrapper", "DatabaseWrapper"]
 _NO_GUARD: Final = nullcontext()
 
 _private.check_overrides()
+_private.wrap_validation(letter_case.for_schema)
 migrate.install()
 server.install()
 atomic_requests.install()
@@ -74,6 +78,8 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     SchemaEditorClass = DatabaseSchemaEditor
     read_level: ReadLevel | None = None
     """The level of reads outside transactions; see `dqlite.django.reads`. None for the leader."""
+    is_for_compiler = False
+    """Whether the next cursor runs a statement of the ORM, which converts the values itself."""
     _process: int | None = None
     """The process that opened the connection."""
     _early_savepoints: Mapping[str, BaseException | None] = {}
@@ -142,6 +148,10 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         """Run the statements of a block without a timeout, unless the user has set one."""
         with self._migrations.migrating():
             yield
+
+    def watching_tables(self) -> AbstractContextManager[HarmedTables]:
+        """Return a block that finds the tables whose foreign keys its statements may harm."""
+        return self._migrations.watching_tables()
 
     def announcing_block(self, purpose: Purpose) -> AbstractContextManager[None]:
         """Return a block whose first `atomic` has this purpose. Named modes ignore it."""
@@ -223,7 +233,10 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
 
     def connect(self) -> None:
         """Open a connection. With ``data_dir``, keep it unless CONN_MAX_AGE has a limit."""
+        # A handler of `connection_created` must not take the cursor for which a compiler waits.
+        is_for_compiler, self.is_for_compiler = self.is_for_compiler, False
         super().connect()
+        self.is_for_compiler = is_for_compiler
 
         # Under ASGI, no later request could use the connection.
         has_default = self.settings_dict["CONN_MAX_AGE"] == 0
@@ -300,7 +313,8 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     def create_cursor(self, name: str | None = None) -> CursorWrapper:
         """Return a cursor that accepts Django's placeholders."""
         driver: Any = self.connection
-        cursor: CursorWrapper = driver.cursor(CursorWrapper)
+        cursor: CursorWrapper = driver.cursor(CursorWrapper if self.is_for_compiler else _RawCursor)
+        self.is_for_compiler = False  # an `execute_wrapper` may run raw SQL
         cursor.backend = self
         cursor.read_level = self.read_level
         return cursor
@@ -435,31 +449,24 @@ class CursorWrapper(dbapi.Cursor):
             if not (is_ordinary and driver.is_before_first_write):
                 backend.take_write_lock()
 
+        sql, values = _for_driver(query, params)
         if is_ordinary:
-            return self._execute(query, params)
+            return super().execute(sql, values)
 
-        self._choose_connection(query)
-        with self._confirming(), self._guarding(query):
-            return self._execute(query, params)
+        self._choose_connection(sql)
+        with self._confirming(), self._watching(sql), self._guarding(sql):
+            return super().execute(sql, values)
 
     def _is_ordinary(self) -> bool:
         """Return whether statements run at the connection's own level, and in no migration."""
         backend, level = self.backend, self.read_level
         if self._own is not None or backend is None:
             return False
-        if backend._migrations.lease is not None:  # noqa: SLF001 - ours
+
+        migrations = backend._migrations  # noqa: SLF001 - ours
+        if migrations.lease is not None or migrations.harmed_tables is not None:
             return False
         return level is None or level.consistency == self._connection.consistency
-
-    def _execute(self, query: str, params: Any) -> Any:
-        if params is None:
-            return super().execute(query)
-
-        # The check of an abstract class is slow.
-        if not isinstance(params, (tuple, list)) and isinstance(params, Mapping):
-            text = query % {name: f":{name}" for name in params}
-            return super().execute(text, _bindable_by_name(params))
-        return super().execute(_converted(query), _bindable_in_order(params))
 
     def _choose_connection(self, query: str) -> None:
         self._connection, self._own = self._own or self._connection, None
@@ -469,6 +476,12 @@ class CursorWrapper(dbapi.Cursor):
 
     def _confirming(self) -> AbstractContextManager[None]:
         return confirming(self._connection._core, self.read_level)  # noqa: SLF001 - of this package
+
+    def _watching(self, sql: str) -> AbstractContextManager[None]:
+        """Return the block in which a schema editor learns what a statement changes."""
+        backend = self.backend
+        tables = None if backend is None else backend._migrations.harmed_tables  # noqa: SLF001
+        return _NO_GUARD if tables is None else tables.watching(sql)
 
     def _guarding(self, query: str) -> AbstractContextManager[None]:
         """Return the block in which a run of migrations proves that it still has the lease."""
@@ -490,11 +503,17 @@ class CursorWrapper(dbapi.Cursor):
             peeked, sets = tee(iter(sets))
             first = next(peeked, None)
 
-        with self._confirming(), self._guarding(query):
-            if isinstance(first, Mapping):
-                text = query % {name: f":{name}" for name in first}
-                return super().executemany(text, converted(_bindable_by_name, sets))
-            return super().executemany(_converted(query), converted(_bindable_in_order, sets))
+        if isinstance(first, Mapping):
+            sql, sets = _with_names(query, first), converted(_bindable_by_name, sets)
+        else:
+            sql, sets = _converted(query), converted(_bindable_in_order, sets)
+
+        with self._confirming(), self._watching(sql), self._guarding(sql):
+            return super().executemany(sql, sets)
+
+
+class _RawCursor(CursorWrapper, ConvertingCursor):  # pyright: ignore[reportIncompatibleMethodOverride]
+    """The cursor of ``connection.cursor()`` and ``raw()``."""
 
 
 class _ErrorWrapper(DatabaseErrorWrapper):
@@ -520,6 +539,21 @@ def _unsent_begin(backend: weakref.ref[DatabaseWrapper]) -> TransactionControl |
     if found is None or not found.is_before_first_write_of_block():
         return None
     return found.connection.control
+
+
+def _for_driver(query: str, params: Any) -> tuple[str, Any]:
+    """Return a statement with SQLite's placeholders, and its parameters."""
+    if params is None:
+        return query, ()
+
+    # The check of an abstract class is slow.
+    if not isinstance(params, (tuple, list)) and isinstance(params, Mapping):
+        return _with_names(query, params), _bindable_by_name(params)
+    return _converted(query), _bindable_in_order(params)
+
+
+def _with_names(query: str, names: Iterable[str]) -> str:
+    return query % {name: f":{name}" for name in names}
 
 
 def _converted(query: str) -> str:

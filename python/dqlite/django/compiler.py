@@ -9,8 +9,10 @@ from functools import partial
 from typing import Any, Final
 
 from django.db import OperationalError
+from django.db.models.expressions import RawSQL
 from django.db.models.sql import compiler
 
+from dqlite.django._sql import decimals, letter_case
 from dqlite.django._sql.expressions import REPLACEABLE, compiled
 
 __all__ = [
@@ -36,7 +38,7 @@ class SQLCompiler(compiler.SQLCompiler):
         """Run the statement; select_for_update() takes the write lock first."""
         if self._lacks_mark_of_lock():
             self.connection.take_write_lock()
-        return _with_fallback(self.connection, partial(super().execute_sql, *args, **kwargs))
+        return self._run(partial(super().execute_sql, *args, **kwargs))
 
     def as_sql(self, *args: Any, **kwargs: Any) -> Any:
         """Return the SQL and its parameters. A subquery that asks for a lock gets a mark."""
@@ -48,9 +50,45 @@ class SQLCompiler(compiler.SQLCompiler):
 
     def compile(self, node: Any) -> Any:
         """Return the SQL of an expression and its parameters."""
-        is_replaceable = isinstance(node, REPLACEABLE)
-        expression = compiled(node, self, self.connection) if is_replaceable else None
+        expression = None
+        if isinstance(node, REPLACEABLE):
+            expression = compiled(node, self, self.connection)
+        elif isinstance(node, letter_case.LOOKUPS):
+            expression = letter_case.compiled(node, self, self.connection)
         return super().compile(node) if expression is None else expression
+
+    def _run(self, execute: Callable[[], Any]) -> Any:
+        """Compile and run a statement; again in plain SQL if the node lacks a built-in function.
+
+        After a failover, the leader may be an older or upstream node. The failed statement has
+        changed nothing.
+        """
+        features = self.connection.features
+        try:
+            return self._run_once(execute)
+        except OperationalError as error:
+            lacks_fold = letter_case.lacks_fold(error)
+            lacks_other = _LACKING.search(str(error)) and features.prefers_built_in_functions
+            if not (lacks_fold or lacks_other):
+                raise
+
+        # The next statement tries the function again, because its node may be upgraded by then.
+        if lacks_fold:
+            return letter_case.without_fold(partial(self._run, execute))
+        features.prefers_built_in_functions = False
+        return self._run(execute)
+
+    def _run_once(self, execute: Callable[[], Any]) -> Any:
+        """Run a statement on a cursor that converts nothing, unless it has raw columns."""
+        query, connection = self.query, self.connection
+        has_raw_columns = query.extra or RawSQL in map(type, query.annotations.values())
+
+        # An update of several tables runs a query while it is compiled.
+        before, connection.is_for_compiler = connection.is_for_compiler, not has_raw_columns
+        try:
+            return execute()
+        finally:
+            connection.is_for_compiler = before
 
     def _lacks_mark_of_lock(self) -> bool:
         """Return whether Django ignores the query's lock. At READ COMMITTED, it adds the mark."""
@@ -62,7 +100,19 @@ class SQLInsertCompiler(compiler.SQLInsertCompiler, SQLCompiler):
 
     def execute_sql(self, *args: Any, **kwargs: Any) -> Any:
         """Run the statement."""
-        return _with_fallback(self.connection, partial(super().execute_sql, *args, **kwargs))
+        return self._run(partial(super().execute_sql, *args, **kwargs))
+
+    def assemble_as_sql(self, fields: Any, value_rows: Any) -> Any:
+        """Return the placeholders and parameters of the rows, with rounded decimals."""
+        all_places = enumerate(decimals.places_of(field, self.connection) for field in fields)
+        columns = [(column, places) for column, places in all_places if places is not None]
+
+        if columns:
+            value_rows = [list(row) for row in value_rows]
+        for column, places in columns:
+            for row in value_rows:
+                row[column] = decimals.rounded(row[column], places)
+        return super().assemble_as_sql(fields, value_rows)
 
 
 class SQLDeleteCompiler(compiler.SQLDeleteCompiler, SQLCompiler):
@@ -72,20 +122,22 @@ class SQLDeleteCompiler(compiler.SQLDeleteCompiler, SQLCompiler):
 class SQLUpdateCompiler(compiler.SQLUpdateCompiler, SQLCompiler):
     """UPDATE."""
 
+    def as_sql(self) -> Any:
+        """Return the SQL and its parameters, with rounded decimals."""
+        query: Any = self.query
+        values = query.values
+
+        query.values = [(decimals.rounding(it, self.connection), *rest) for it, *rest in values]
+        try:
+            return super().as_sql()
+        finally:
+            query.values = values
+
+    def execute_returning_sql(self, *args: Any, **kwargs: Any) -> Any:
+        """Run the statement of ``save()``, since Django 6."""
+        base: Any = super()
+        return self._run(partial(base.execute_returning_sql, *args, **kwargs))
+
 
 class SQLAggregateCompiler(compiler.SQLAggregateCompiler, SQLCompiler):
     """Aggregates over a subquery."""
-
-
-def _with_fallback(connection: Any, execute: Callable[[], Any]) -> Any:
-    """Compile and run a statement; again in plain SQL if the node lacks a built-in function.
-
-    After a failover, the leader may be an upstream node. The failed statement has changed nothing.
-    """
-    try:
-        return execute()
-    except OperationalError as error:
-        if not (_LACKING.search(str(error)) and connection.features.prefers_built_in_functions):
-            raise
-    connection.features.prefers_built_in_functions = False
-    return execute()
