@@ -153,15 +153,18 @@ def test_convert_after_a_kill_removes_mark_and_differences(tmp_path):
         check_rows(again, rows=5, updates=20)
 
 
-def await_both_checkpoints(conn, node, until):
-    """A move into the page file makes two checkpoints, which would shorten the log of a test."""
+def await_page_file(conn, node, until):
+    """Wait for the first checkpoint. Without the restart, a second one could shorten the log."""
 
-    # The second checkpoint needs another entry.
+    # A checkpoint needs another entry.
     def has_moved():
         conn.execute("PRAGMA user_version = 1")
-        return len(snapshot_indexes(node)) == 2
+        return snapshot_indexes(node)
 
     until(has_moved)
+    node.stop()
+    node.start()
+    node.wait_ready()
 
 
 @pytest.mark.parametrize("threshold_bytes", [128 << 20, 0], ids=["memory", "page_file"])
@@ -174,7 +177,7 @@ def test_clean_stop_keeps_the_differences_until_a_conversion(
         with node.connect("app") as conn:
             create_table(conn, rows)
             if threshold_bytes == 0:
-                await_both_checkpoints(conn, node, until)
+                await_page_file(conn, node, until)
             update(conn, 25)
         pages = sum(int.from_bytes(entry[4:8], "little") for entry in differences(node))
         assert pages > 0
