@@ -512,7 +512,9 @@ class CursorWrapper(dbapi.Cursor):
             return super().executemany(sql, sets)
 
 
-class _RawCursor(CursorWrapper, ConvertingCursor):  # pyright: ignore[reportIncompatibleMethodOverride]
+class _RawCursor(  # pyright: ignore[reportIncompatibleMethodOverride]
+    CursorWrapper, ConvertingCursor
+):
     """The cursor of ``connection.cursor()`` and ``raw()``."""
 
 

@@ -103,7 +103,9 @@ class _Rounded(Expression):
     def set_source_expressions(self, exprs: Any) -> None:
         (self.source,) = exprs
 
-    def as_sql(self, compiler: Any, connection: Any) -> Compiled:  # pyright: ignore[reportIncompatibleMethodOverride]
+    def as_sql(  # pyright: ignore[reportIncompatibleMethodOverride]
+        self, compiler: Any, connection: Any
+    ) -> Compiled:
         sql, params = compiler.compile(_with_fractions(self.source))
 
         is_value = isinstance(self.source, Value)
