@@ -8,7 +8,8 @@ build-tests:
 
 # The shell is compared with sqlite3, a browser opens the console, the tutorial uses curl, strace
 # watches a backup sync, promtool checks the alert rules, HAProxy and nginx run their files in
-# deploy/, openssl makes their certificate, gpg signs a mirror, and wheels are installed in a new venv.
+# deploy/, openssl makes their certificate, gpg signs a mirror, Django's data moves to and from
+# PostgreSQL, and wheels are installed in a new venv.
 .PHONY: test-tools
 test-tools: $(BIN)/.test-tools
 	apt-cache show libdqlite0 >/dev/null 2>&1 || $(STAGE) "package lists" $(AS_ROOT) apt-get update
@@ -18,7 +19,7 @@ test-tools: $(BIN)/.test-tools
 	command -v promtool >/dev/null || $(MAKE) $(BIN)/promtool
 	command -v haproxy >/dev/null || $(MAKE) $(BIN)/haproxy
 	command -v nginx >/dev/null || $(MAKE) $(BIN)/nginx
-	$(MAKE) $(BIN)/sqlite3-recover
+	$(MAKE) $(BIN)/postgres $(BIN)/sqlite3-recover
 
 # Debian 12 has it in the package of the server, whose installation would start a service.
 $(BIN)/promtool: | $(BIN)/.tools
@@ -44,6 +45,17 @@ $(BIN)/nginx: | $(BIN)/.tools
 	  "$$(dpkg-deb --field "$$folder"/*.deb Depends | sed 's/, nginx-common[^,]*//g')"; \
 	dpkg-deb --extract "$$folder"/*.deb "$$folder/files"; \
 	install -m 755 "$$folder/files/usr/sbin/nginx" $@
+
+# And for PostgreSQL, whose service is in postgresql-common. The server finds its other files
+# relative to its executable, so the whole package is kept.
+$(BIN)/postgres: | $(BIN)/.tools
+	folder=$$(mktemp -d); trap 'rm -rf "$$folder"' EXIT; \
+	package=$$(apt-cache depends postgresql | sed -n 's/ *Depends: \(postgresql-[0-9]*\)$$/\1/p'); \
+	$(STAGE) PostgreSQL bash -c "cd $$folder && apt-get download $$package"; \
+	$(STAGE) "libraries of PostgreSQL" $(AS_ROOT) apt-get satisfy -qq -y --no-install-recommends \
+	  "$$(dpkg-deb --field "$$folder"/*.deb Depends | sed 's/, postgresql-[^,]*//g')"; \
+	dpkg-deb --extract "$$folder"/*.deb $(VENV)/postgresql; \
+	ln -sfr $(VENV)/postgresql/usr/lib/postgresql/*/bin/postgres $@
 
 # The tests of `backup --salvage` run `.recover`.
 $(BIN)/sqlite3-recover: | $(BIN)/.tools

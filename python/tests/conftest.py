@@ -33,6 +33,7 @@ INSTALL_COMMANDS = {
     "haproxy": "make .venv/bin/haproxy",
     "ip": "sudo apt-get install iproute2",
     "nginx": "make .venv/bin/nginx",
+    "postgres": "make .venv/bin/postgres",
     "promtool": "make .venv/bin/promtool",
     "sqlite3-recover": "make .venv/bin/sqlite3-recover",
     "xz": "sudo apt-get install xz-utils",
