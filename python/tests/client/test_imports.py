@@ -58,7 +58,7 @@ LAYERS = {
         skips features compiler operations introspection schema creation client
         _migrations _transactions
         base
-        sqlite3 apps reads retry _schedules tasks management
+        sqlite3 apps reads retry _schedules tasks _copy management
     """,
     "dqlite.sqlalchemy": """
         _private _url _connection _errors

@@ -16,6 +16,7 @@ OURS = {
     *("_core", "_check_open", "_implicit", "_open_session", "_value_of"),  # of our connections
     *("_migrations", "_modes"),  # of our Django backend
     *("_fields", "_replace"),  # documented for named tuples
+    "_meta",  # documented for models
 }
 """The names with an underscore that a module may use although it does not define them."""
 

@@ -1,0 +1,1 @@
+"""``manage.py dqlite_copy``. `run` has its steps."""

@@ -1,0 +1,137 @@
+# pyright: basic
+"""Tells the rows that ``migrate`` has made from all others, which a copy must not replace.
+
+No database records who has made a row, and any migration or receiver of ``post_migrate`` may make
+some. So this module asks ``migrate`` itself, by a `trial`, and compares the rows. It ignores ids
+and times, and what differs between two trials, such as a random token.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from functools import cached_property
+from typing import Final
+
+from django.core.management.base import CommandError
+from django.db import DEFAULT_DB_ALIAS, router
+
+from dqlite.django._copy import trial
+from dqlite.django._copy.plan import Catalog, table_in
+from dqlite.django._copy.table import Table
+
+Rows = list[tuple[str, ...]]
+"""The values that a run of ``migrate`` would repeat, as text."""
+
+_VARYING: Final = {
+    *("AutoField", "BigAutoField", "SmallAutoField", "UUIDField"),
+    *("DateField", "DateTimeField", "TimeField"),
+}
+
+
+class MigratedRows:
+    """What ``migrate`` makes in the tables of the target. Each trial runs once at most."""
+
+    def __init__(self, tables: Sequence[Table]) -> None:
+        self._tables = tables
+
+    def refuse_others(self) -> None:
+        """Raise unless ``migrate`` makes each row of the tables."""
+        counts = {table: count for table in self._tables if (count := table.count())}
+        if not counts or not _other_rows(counts, self._after_flush):
+            return
+
+        others = _other_rows(counts, self._made)
+        if others and all(count <= len(self._made[table]) for table, count in counts.items()):
+            others = _other_rows(counts, self._made, self._made_again)
+
+        if others:
+            alias = self._tables[0].database.alias
+            text = (
+                f"{alias!r} has rows that `migrate` does not make, in {', '.join(others)}. Check "
+                f"the order of the aliases. {_way_out(alias)}"
+            )
+            raise CommandError(text)
+
+    @cached_property
+    def _after_flush(self) -> dict[Table, Rows]:
+        """Many projects have only content types and permissions, and migrations take minutes."""
+        try:
+            return _trial(self._tables, runs_migrations=False)
+        except CommandError:  # a receiver of `post_migrate` may need the rows of a migration
+            return {table: [] for table in self._tables}
+
+    @cached_property
+    def _made(self) -> dict[Table, Rows]:
+        return _trial(self._tables, runs_migrations=True)
+
+    @cached_property
+    def _made_again(self) -> dict[Table, Rows]:
+        return _trial(self._tables, runs_migrations=True)
+
+
+def _way_out(alias: str) -> str:
+    return f"If all rows of {alias!r} may be deleted, run `manage.py flush --database {alias}`"
+
+
+def _trial(tables: Sequence[Table], *, runs_migrations: bool) -> dict[Table, Rows]:
+    """Return the rows that ``migrate`` makes in each of the tables."""
+    target = tables[0].database.alias
+
+    # Some data migrations skip other aliases than the default one, and some fail on them.
+    fits_default = all(router.allow_migrate_model(DEFAULT_DB_ALIAS, it.model) for it in tables)
+    alias = DEFAULT_DB_ALIAS if fits_default else target
+
+    made: dict[Table, Rows] = {table: [] for table in tables}
+    try:
+        with trial.migrated(alias, runs_migrations=runs_migrations) as scratch:
+            catalog = Catalog(scratch)
+            for table in tables:
+                if stored := catalog.find(table.model):
+                    kinds = {column.field: column.kind for column in table.columns}
+                    made[table] = _rows(table_in(scratch, table.model, stored, kinds))
+    except Exception as error:  # a migration may raise anything
+        text = (
+            f"cannot tell whether `migrate` has made the rows of {target!r}, because it fails on "
+            f"an SQLite database in memory: {type(error).__name__}: {error}. {_way_out(target)}"
+        )
+        raise CommandError(text) from error
+    return made
+
+
+def _other_rows(
+    counts: dict[Table, int], made: dict[Table, Rows], again: dict[Table, Rows] | None = None
+) -> list[str]:
+    """Return the names of the tables with a row that is not among those of the trial."""
+    return [
+        table.name
+        for table, count in counts.items()
+        if count > len(made[table])
+        or not _are_among(_rows(table), made[table], (again or made)[table])
+    ]
+
+
+def _are_among(rows: Rows, made: Rows, again: Rows) -> bool:
+    """Return whether each row is one of `made`, in the columns in which two trials agree."""
+    stable = [
+        index
+        for index in range(len(made[0]))
+        if Counter(row[index] for row in made) == Counter(row[index] for row in again)
+    ]
+
+    found = Counter(tuple(row[index] for index in stable) for row in rows)
+    expected = Counter(tuple(row[index] for index in stable) for row in made)
+    return found <= expected
+
+
+def _rows(table: Table) -> Rows:
+    kept = [
+        index
+        for index, column in enumerate(table.columns)
+        if column.kind not in _VARYING and not column.field.is_relation
+    ]
+    return [
+        tuple(repr(row[index]) for index in kept)
+        for chunk in table.chunks()
+        for row in table.comparable(chunk)
+    ]

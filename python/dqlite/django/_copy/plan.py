@@ -1,0 +1,189 @@
+# pyright: basic
+# ruff: noqa: SLF001 - `_meta` is documented
+"""Decides which tables and columns are copied, from the models and from both catalogs."""
+
+from __future__ import annotations
+
+from typing import Any, Final, NamedTuple
+
+from django.apps import apps
+from django.core.management.base import CommandError
+from django.db import connections, router
+from django.db.backends.utils import truncate_name
+from django.db.migrations.executor import MigrationExecutor
+
+from dqlite.django._copy.databases import Database, Stored
+from dqlite.django._copy.table import Column, Table
+from dqlite.django._copy.values import codec, kind_of, stored_field
+
+_NAME_LIMIT: Final = 63
+"""PostgreSQL's."""
+
+
+class Plan(NamedTuple):
+    """What a copy does."""
+
+    tables: list[tuple[Table, Table]]
+    """Each in the source and in the target."""
+    omitted: list[str]
+    """What the source has beside them, and why it is not copied."""
+
+
+class Catalog:
+    """Finds the tables of a database by the names that models have for them."""
+
+    def __init__(self, database: Database) -> None:
+        self.tables = database.tables()
+        self._by_name = {_short(table.name): table for table in self.tables}
+
+    def find(self, model: Any) -> Stored | None:
+        """Return the table of a model.
+
+        If PostgreSQL was the default alias during `migrate`, Django has shortened a long name with
+        a hash. Otherwise PostgreSQL has cut it off.
+        """
+        name = model._meta.db_table.strip('"')
+        return self._by_name.get(_short(name)) or self._by_name.get(name[:_NAME_LIMIT])
+
+
+def check_migrations(source: str, target: str) -> None:
+    """Refuse databases at different migrations. Each keeps its own ``django_migrations``."""
+    pending = {alias: _pending_migrations(alias) for alias in (source, target)}
+
+    for alias, other in (target, source), (source, target):
+        if lacking := sorted(pending[alias] - pending[other]):
+            more = f" and {len(lacking) - 1} more" if len(lacking) > 1 else ""
+            text = (
+                f"{alias!r} lacks the migration {lacking[0]}{more}, which {other!r} has. Run "
+                "`manage.py migrate` with that database as the default one"
+            )
+            raise CommandError(text)
+
+
+def _pending_migrations(alias: str) -> set[str]:
+    """Ask Django, because the records may differ for squashed migrations and removed apps."""
+    executor = MigrationExecutor(connections[alias])
+    plan = executor.migration_plan(executor.loader.graph.leaf_nodes())
+    return {str(migration) for migration, _ in plan}
+
+
+def make_plan(source: Database, target: Database) -> Plan:
+    """Pair the tables that a model covers and that both databases have."""
+    in_source, in_target = Catalog(source), Catalog(target)
+    tables, omitted = [], source.other_data()
+
+    uncovered = {table.name for table in in_source.tables} - {"django_migrations"}
+    for model in _models():
+        old, new = in_source.find(model), in_target.find(model)
+        if old is None or old.name not in uncovered:
+            continue
+        uncovered.remove(old.name)
+
+        fields = _fields(model, source)
+        if reason := _reason_to_omit(model, fields, (source, old), (target, new)):
+            omitted.append(f"{old.name}: {reason}")
+            continue
+
+        assert new is not None  # noqa: S101 - that is a reason to omit it
+        both = [source.connection, target.connection]
+        kinds = {field: kind_of(stored_field(field), both) for field in fields}
+        pair = table_in(source, model, old, kinds), table_in(target, model, new, kinds)
+        tables.append(pair)
+
+        others = old.columns.keys() - {column.name for column in pair[0].columns}
+        omitted += [f"{old.name}.{name}: no field covers this column" for name in others]
+
+    if not tables:
+        text = f"{source.alias!r} and {target.alias!r} have no table of a model in common"
+        raise CommandError(text)
+
+    omitted += [f"{name}: no model covers this table" for name in uncovered]
+    return Plan(tables, sorted(omitted))
+
+
+def table_in(database: Database, model: Any, stored: Stored, kinds: dict[Any, str]) -> Table:
+    """Return a model's table in a database, with the columns of these fields."""
+    columns = []
+    for field, kind in kinds.items():
+        name = _column_name(field, stored) or field.column
+        conversions = codec(stored_field(field), kind, database.connection)
+        columns.append(Column(name, field, kind, conversions))
+    return Table(database, model, stored.name, columns)
+
+
+def _models() -> list[Any]:
+    """Return the models with a table, parents first: a key from RunSQL may not be deferrable."""
+    found = [it for it in apps.get_models(include_auto_created=True) if not it._meta.proxy]
+    ordered, waiting = [], set(found)
+
+    def add(model: Any) -> None:
+        if model in waiting:
+            waiting.remove(model)
+            for field in model._meta.local_concrete_fields:
+                if field.is_relation:
+                    add(field.related_model._meta.concrete_model)
+            ordered.append(model)
+
+    for model in found:
+        add(model)
+
+    # The first model of a table counts, and an unmanaged one may have only some of its columns.
+    managed = {model._meta.db_table for model in found if model._meta.managed}
+    return [it for it in ordered if it._meta.managed or it._meta.db_table not in managed]
+
+
+def _fields(model: Any, source: Database) -> list[Any]:
+    """Return the fields of the model's own table, without those that the database computes."""
+    return [
+        field
+        for field in model._meta.local_concrete_fields
+        if not field.generated and field.db_type(source.connection) is not None
+    ]
+
+
+def _reason_to_omit(
+    model: Any, fields: list[Any], *sides: tuple[Database, Stored | None]
+) -> str | None:
+    """Return why a table is left out. Raise if `migrate` should have made what is missing."""
+    for database, stored in sides:
+        alias, options = database.alias, model._meta
+
+        if stored is None:
+            lacking = f"the table {options.db_table}"
+        elif absent := [it.column for it in fields if _column_name(it, stored) is None]:
+            lacking = f"the column {stored.name}.{absent[0]}"
+        elif _has_other_search_columns(fields, database, stored):
+            return "a search index, whose model depends on the database; build it again"
+        else:
+            continue
+
+        if not (
+            options.can_migrate(database.connection) and router.allow_migrate_model(alias, model)
+        ):
+            return f"{alias!r} lacks {lacking}, and `migrate` does not manage {options.label} there"
+
+        text = (
+            f"{alias!r} lacks {lacking} of {options.label}. Run `manage.py makemigrations` and "
+            "`manage.py migrate --run-syncdb`, with that database as the default one"
+        )
+        raise CommandError(text)
+
+    return None
+
+
+def _has_other_search_columns(fields: list[Any], database: Database, stored: Stored) -> bool:
+    """Wagtail's index has text in SQLite and vectors in PostgreSQL, and neither gives the other."""
+    vectors = {name for name, kind in stored.columns.items() if kind == "tsvector"}
+    return any(
+        (field.column in vectors) != (field.db_type(database.connection) == "tsvector")
+        for field in fields
+    )
+
+
+def _column_name(field: Any, stored: Stored) -> str | None:
+    name = field.column.strip('"')
+    return next((it for it in (name, name[:_NAME_LIMIT]) if it in stored.columns), None)
+
+
+def _short(name: str) -> str:
+    return truncate_name(name, _NAME_LIMIT)

@@ -1,0 +1,1 @@
+"""Only the rows of these migrations matter."""

@@ -1,0 +1,112 @@
+"""`dqlite_copy` between PostgreSQL and a node. The project is in `project/moving`."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import dqlite
+
+pytestmark = [pytest.mark.long, pytest.mark.needs("postgres")]
+
+PROJECT = Path(__file__).parent / "project" / "moving"
+
+
+def start(*arguments, **databases):
+    env = os.environ | {"DJANGO_SETTINGS_MODULE": "settings", "DATABASES": json.dumps(databases)}
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+    return subprocess.Popen([sys.executable, *arguments], cwd=PROJECT, env=env, **pipes)
+
+
+def run(*arguments, **databases):
+    with start(*arguments, **databases) as process:
+        process.communicate()
+    assert process.returncode == 0
+
+
+class Project:
+    """`old` is a filled PostgreSQL. `default`, on a node, and `back` are only migrated."""
+
+    def __init__(self, postgresql, address):
+        ours = {"ENGINE": "dqlite.django.sqlite3", "NAME": "moved", "HOST": address}
+        old = postgresql.create_database()
+        for database in ours, old:
+            run("-m", "django", "migrate", default=database)
+        back = postgresql.create_database(template=old["NAME"])
+        run("checks.py", "fill", default=old)
+
+        self.databases = {"default": ours, "old": old, "back": back}
+        self.databases["empty"] = postgresql.create_database()
+        self.ours = dqlite.connect(address, database="moved")
+        self.old, self.back = postgresql.connect(old["NAME"]), postgresql.connect(back["NAME"])
+        self.process = start("copies.py", **self.databases)
+
+    def copy(self, aliases, **code_at_output):
+        print(json.dumps([aliases.split(), code_at_output]), file=self.process.stdin, flush=True)
+        return self.process.stdout.readline()
+
+
+@pytest.fixture(scope="module")
+def project(postgresql, server):
+    project = Project(postgresql, server.address)
+    with project.ours, project.old, project.back, project.process:
+        yield project
+
+
+def test_data_moves_in_and_back_and_a_failed_run_changes_nothing(project):
+    old, ours, back = project.old, project.ours, project.back
+    moving_in, moving_back = "old default", "default back"
+
+    assert "'empty' lacks the migration auth.0001" in project.copy("old empty")
+    assert "'old' has rows that `migrate` does not" in project.copy("default old")
+    ours.execute("UPDATE store_installation SET name = 'mine'")
+    assert "does not make, in store_installation." in project.copy(moving_in)
+    ours.execute("UPDATE store_installation SET name = 'first'")
+
+    old.execute("UPDATE store_thing SET price = 123456789012.3456, ratio = 'NaN' WHERE id = 10")
+    refusal = project.copy(moving_in)
+    assert "store_thing.price has 1, such as 123456789012.3456; store_thing.ratio" in refusal
+    assert "Copied" not in refusal
+    old.execute("UPDATE store_thing SET price = 1e20, ratio = NULL WHERE id = 10")
+
+    with start("copies.py", **project.databases) as killed:
+        order = [["old", "default"], {"Comparing": "import os; os.kill(os.getpid(), 9)"}]
+        killed.communicate(json.dumps(order))
+    assert (killed.returncode, ours.fetchval("SELECT count(*) FROM store_thing")) == (-9, 0)
+
+    # This row comes after the snapshot, so `check` must not find it.
+    late = "INSERT INTO store_line (number, thing_id) VALUES (9, 2)"
+    output = project.copy(moving_in, Copied=f"connections['old'].cursor().execute({late!r})")
+    assert old.execute("DELETE FROM store_line WHERE number = 9").rowcount == 1
+    old.execute("DELETE FROM store_log WHERE id = 9")
+    assert "'default' has the rows that 'old' had" in output
+    assert output.count("Not copied") == 1
+    assert "Not copied: legacy: no model covers this table" in output
+    assert "signal" not in output
+    assert old.execute("SELECT count(*) FROM store_installation").fetchone() == (1,)
+    assert "already has the same rows" in project.copy(moving_in)
+    run("checks.py", "check", "5001", default=project.databases["default"])
+
+    for column, value, error in [
+        ("name", "a\0b", "'back' refuses the row id=1400 of store_thing"),
+        ("name", "x" * 11, "id=1400 of store_thing: value too long"),
+        ("stock", 2**31, "id=1400 of store_thing: integer out of range"),
+        ("day", "never", "cannot copy 'never' in the column day of the row id=1400"),
+        ("name", "x" + " " * 10, "id=1400 of store_thing is"),  # PostgreSQL cuts it silently
+    ]:
+        before = ours.fetchval(f"SELECT {column} FROM store_thing WHERE id = 1400")
+        ours.execute(f"UPDATE store_thing SET {column} = ? WHERE id = 1400", [value])
+        assert error in project.copy(moving_back)
+        assert back.execute("SELECT count(*) FROM store_thing").fetchone() == (0,)
+        ours.execute(f"UPDATE store_thing SET {column} = ? WHERE id = 1400", [before])
+
+    assert "'back' has the rows that 'default' had" in project.copy(moving_back)
+    run("checks.py", "check", "5002", default=project.databases["back"])
+    for table in "store_thing", "store_installation", "auth_permission":
+        query = f"SELECT t::text FROM {table} t ORDER BY id"
+        assert back.execute(query).fetchall() == old.execute(query).fetchall()
