@@ -32,7 +32,7 @@ def migrated(alias: str, *, runs_migrations: bool) -> Generator[Database]:
 
     Without `runs_migrations`, it has only the rows of ``post_migrate``, as after ``flush``.
     """
-    scratch = DatabaseWrapper({**connections.settings[alias], **_IN_MEMORY}, alias)
+    scratch = DatabaseWrapper({**connections[alias].settings_dict, **_IN_MEMORY}, alias)
 
     with ExitStack() as stack:
         stack.callback(lambda: scratch.connection and scratch.connection.close())

@@ -21,6 +21,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from django.db import models
+from django.db.models.expressions import Col
 
 Convert = Callable[[Any], Any]
 
@@ -109,7 +110,7 @@ def codec(field: Any, kind: str, connection: Any) -> Codec:  # noqa: PLR0911 - o
 
 def _reader(field: Any, connection: Any) -> Convert:
     """Return the conversion that a query of Django applies to this field."""
-    column = models.expressions.Col("", field)
+    column = Col("", field)
     converters = connection.ops.get_db_converters(column) + column.get_db_converters(connection)
 
     def read(value: Any) -> Any:
