@@ -150,10 +150,11 @@ def _reason_to_omit(
 
         if stored is None:
             lacking = f"the table {options.db_table}"
+        elif _has_other_search_columns(fields, database, stored):
+            # This comes first, because such a model also has other columns in each database.
+            return "a search index, whose model depends on the database; build it again"
         elif absent := [it.column for it in fields if _column_name(it, stored) is None]:
             lacking = f"the column {stored.name}.{absent[0]}"
-        elif _has_other_search_columns(fields, database, stored):
-            return "a search index, whose model depends on the database; build it again"
         else:
             continue
 
@@ -177,6 +178,7 @@ def _has_other_search_columns(fields: list[Any], database: Database, stored: Sto
     return any(
         (field.column in vectors) != (field.db_type(database.connection) == "tsvector")
         for field in fields
+        if field.column in stored.columns
     )
 
 
