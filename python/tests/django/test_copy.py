@@ -41,6 +41,7 @@ class Project:
         run("checks.py", "fill", default=old)
 
         self.databases = {"default": ours, "old": old, "back": back}
+        self.databases["same"] = old | {"PORT": 5432}
         self.databases["empty"] = postgresql.create_database()
         self.ours = dqlite.connect(address, database="moved")
         self.old, self.back = postgresql.connect(old["NAME"]), postgresql.connect(back["NAME"])
@@ -58,15 +59,30 @@ def project(postgresql, server):
         yield project
 
 
+def refuses_notes(project, target, aliases):
+    """No model covers this table, and the copy would replace the row to which it refers."""
+    target.execute("CREATE TABLE notes (kind int REFERENCES django_content_type ON DELETE CASCADE)")
+    target.execute("INSERT INTO notes VALUES (1)")
+
+    assert "which is not copied, but refers to" in project.copy(aliases)
+    assert target.execute("DELETE FROM notes").rowcount == 1
+    target.execute("DROP TABLE notes")
+
+
 def test_data_moves_in_and_back_and_a_failed_run_changes_nothing(project):
     old, ours, back = project.old, project.ours, project.back
     moving_in, moving_back = "old default", "default back"
 
     assert "'empty' lacks the migration auth.0001" in project.copy("old empty")
-    assert "'old' has rows that `migrate` does not" in project.copy("default old")
+    assert "they are one database" in project.copy("old same")
+    swapped = project.copy("default old")
+    assert "'old' has rows that `migrate` does not" in swapped
+    assert "flush" not in swapped
     ours.execute("UPDATE store_installation SET name = 'mine'")
-    assert "does not make, in store_installation." in project.copy(moving_in)
+    assert "does not make, in store_installation. If all rows" in project.copy(moving_in)
     ours.execute("UPDATE store_installation SET name = 'first'")
+
+    refuses_notes(project, ours, moving_in)
 
     old.execute("UPDATE store_thing SET price = 123456789012.3456, ratio = 'NaN' WHERE id = 10")
     refusal = project.copy(moving_in)
@@ -105,7 +121,12 @@ def test_data_moves_in_and_back_and_a_failed_run_changes_nothing(project):
         assert back.execute("SELECT count(*) FROM store_thing").fetchone() == (0,)
         ours.execute(f"UPDATE store_thing SET {column} = ? WHERE id = 1400", [before])
 
-    assert "'back' has the rows that 'default' had" in project.copy(moving_back)
+    refuses_notes(project, back, moving_back)
+
+    # This comes after the snapshot, too.
+    late = "UPDATE store_thing SET name = 'late' WHERE id = 12"
+    output = project.copy(moving_back, Copied=f"connections['default'].cursor().execute({late!r})")
+    assert "'back' has the rows that 'default' had" in output
     run("checks.py", "check", "5002", default=project.databases["back"])
     for table in "store_thing", "store_installation", "auth_permission":
         query = f"SELECT t::text FROM {table} t ORDER BY id"

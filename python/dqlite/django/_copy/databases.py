@@ -92,6 +92,10 @@ class Database(ABC):
         """Describe what has data, but is not among `tables`."""
 
     @abstractmethod
+    def referring_tables(self, tables: Sequence[str]) -> list[str]:
+        """Return the quoted names of the other tables that have a foreign key to these."""
+
+    @abstractmethod
     def begin_snapshot(self, tables: Sequence[str]) -> None:
         """Let all further queries see one state. Writers go on."""
 
@@ -165,6 +169,17 @@ class PostgreSQL(Database):
             f"{name}: {'a sequence of no column' if is_sequence else 'a table of another schema'}"
             for name, is_sequence in found
         ]
+
+    def referring_tables(self, tables: Sequence[str]) -> list[str]:
+        names = [self.quoted(table) for table in tables]
+        found = self.execute(
+            "SELECT conrelid::regclass::text FROM pg_constraint"
+            " WHERE contype = 'f' AND conparentid = 0"  # without the copies in partitions
+            " AND confrelid = ANY (%s::text[]::regclass[])"
+            " AND conrelid <> ALL (%s::text[]::regclass[])",
+            [names, names],
+        )
+        return [name for (name,) in found]
 
     def begin_snapshot(self, tables: Sequence[str]) -> None:
         # TRUNCATE and ALTER TABLE ignore snapshots, so the locks come before the first query.
@@ -269,6 +284,18 @@ class SQLite(Database):
             if self.execute(f"SELECT 1 FROM {name} LIMIT 1")
         ]
         return virtual + waiting
+
+    def referring_tables(self, tables: Sequence[str]) -> list[str]:
+        names = {name.lower() for name in tables}
+        keys = self.execute(
+            'SELECT m.name, k."table" FROM sqlite_master AS m,'
+            " pragma_foreign_key_list(m.name) AS k WHERE m.type = 'table'"
+        )
+        return [
+            self.quoted(child)
+            for child, parent in keys
+            if parent.lower() in names and child.lower() not in names
+        ]
 
     def begin_snapshot(self, tables: Sequence[str]) -> None:
         self.execute("BEGIN")

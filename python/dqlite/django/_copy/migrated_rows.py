@@ -29,36 +29,67 @@ _VARYING: Final = {
 }
 
 
+class _TrialError(Exception):
+    """``migrate`` has failed in memory."""
+
+
 class MigratedRows:
     """What ``migrate`` makes in the tables of the target. Each trial runs once at most."""
 
-    def __init__(self, tables: Sequence[Table]) -> None:
-        self._tables = tables
+    def __init__(self, tables: Sequence[Table], of_source: Sequence[Table]) -> None:
+        self._tables, self._of_source = tables, of_source
 
     def refuse_others(self) -> None:
         """Raise unless ``migrate`` makes each row of the tables."""
+        alias = self._tables[0].database.alias
         counts = {table: count for table in self._tables if (count := table.count())}
+
+        try:
+            others = self._with_other_rows(counts)
+        except _TrialError as error:
+            text = (
+                f"cannot tell whether `migrate` has made the rows of {alias!r}, because it fails "
+                f"on an SQLite database in memory: {error}. {self._advice(counts)}"
+            )
+            raise CommandError(text) from error
+
+        if others:
+            text = (
+                f"{alias!r} has rows that `migrate` does not make, in {', '.join(others)}. "
+                f"{self._advice(counts)}"
+            )
+            raise CommandError(text)
+
+    def _with_other_rows(self, counts: dict[Table, int]) -> list[str]:
         if not counts or not _other_rows(counts, self._after_flush):
-            return
+            return []
 
         others = _other_rows(counts, self._made)
         if others and all(count <= len(self._made[table]) for table, count in counts.items()):
             others = _other_rows(counts, self._made, self._made_again)
+        return others
 
-        if others:
-            alias = self._tables[0].database.alias
-            text = (
-                f"{alias!r} has rows that `migrate` does not make, in {', '.join(others)}. Check "
-                f"the order of the aliases. {_way_out(alias)}"
+    def _advice(self, counts: dict[Table, int]) -> str:
+        """Offer no command that deletes the real data of a user who has swapped the aliases."""
+        source, target = self._of_source[0].database.alias, self._tables[0].database.alias
+        old, new = sum(table.count() for table in self._of_source), sum(counts.values())
+
+        if new > old:
+            return (
+                f"The target {target!r} has {new:,} rows, and the source {source!r} only {old:,}. "
+                "Check the order of the aliases: the source comes first, and the target must be new"
             )
-            raise CommandError(text)
+        return (
+            f"If all rows of {target!r} may be deleted, run `manage.py flush --database {target}`, "
+            "and empty the tables of unmanaged models yourself"
+        )
 
     @cached_property
     def _after_flush(self) -> dict[Table, Rows]:
         """Many projects have only content types and permissions, and migrations take minutes."""
         try:
             return _trial(self._tables, runs_migrations=False)
-        except CommandError:  # a receiver of `post_migrate` may need the rows of a migration
+        except _TrialError:  # a receiver of `post_migrate` may need the rows of a migration
             return {table: [] for table in self._tables}
 
     @cached_property
@@ -68,10 +99,6 @@ class MigratedRows:
     @cached_property
     def _made_again(self) -> dict[Table, Rows]:
         return _trial(self._tables, runs_migrations=True)
-
-
-def _way_out(alias: str) -> str:
-    return f"If all rows of {alias!r} may be deleted, run `manage.py flush --database {alias}`"
 
 
 def _trial(tables: Sequence[Table], *, runs_migrations: bool) -> dict[Table, Rows]:
@@ -91,11 +118,8 @@ def _trial(tables: Sequence[Table], *, runs_migrations: bool) -> dict[Table, Row
                     kinds = {column.field: column.kind for column in table.columns}
                     made[table] = _rows(table_in(scratch, table.model, stored, kinds))
     except Exception as error:  # a migration may raise anything
-        text = (
-            f"cannot tell whether `migrate` has made the rows of {target!r}, because it fails on "
-            f"an SQLite database in memory: {type(error).__name__}: {error}. {_way_out(target)}"
-        )
-        raise CommandError(text) from error
+        text = f"{type(error).__name__}: {error}"
+        raise _TrialError(text) from error
     return made
 
 

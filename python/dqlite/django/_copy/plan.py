@@ -11,6 +11,7 @@ from django.core.management.base import CommandError
 from django.db import connections, router
 from django.db.backends.utils import truncate_name
 from django.db.migrations.executor import MigrationExecutor
+from django.db.migrations.recorder import MigrationRecorder
 
 from dqlite.django._copy.databases import Database, Stored
 from dqlite.django._copy.table import Column, Table
@@ -18,6 +19,9 @@ from dqlite.django._copy.values import codec, kind_of, stored_field
 
 _NAME_LIMIT: Final = 63
 """PostgreSQL's."""
+
+_SEARCH_INDEXES: Final = {"modelsearch.IndexEntry", "wagtailsearch.IndexEntry"}
+"""They have text in SQLite and vectors in PostgreSQL, and neither gives the other."""
 
 
 class Plan(NamedTuple):
@@ -44,6 +48,25 @@ class Catalog:
         """
         name = model._meta.db_table.strip('"')
         return self._by_name.get(_short(name)) or self._by_name.get(name[:_NAME_LIMIT])
+
+
+def refuse_one_database(source: str, target: str) -> None:
+    """Refuse two aliases of one database. Their settings may differ, as with a proxy."""
+    if connections[source].display_name != connections[target].display_name:
+        return
+
+    times = _times_of_migrations(source)
+    if times and times == _times_of_migrations(target):
+        text = (
+            "they are one database, or one is a clone of the other, because each migration has the "
+            "same time in both. Check their settings, and let `migrate` create the target's tables"
+        )
+        raise CommandError(text)
+
+
+def _times_of_migrations(alias: str) -> dict[Any, Any]:
+    records: Any = MigrationRecorder(connections[alias]).applied_migrations()
+    return {name: record.applied for name, record in records.items()}
 
 
 def check_migrations(source: str, target: str) -> None:
@@ -145,14 +168,14 @@ def _reason_to_omit(
     model: Any, fields: list[Any], *sides: tuple[Database, Stored | None]
 ) -> str | None:
     """Return why a table is left out. Raise if `migrate` should have made what is missing."""
+    if model._meta.label in _SEARCH_INDEXES:
+        return "a search index, whose model depends on the database; build it again"
+
     for database, stored in sides:
         alias, options = database.alias, model._meta
 
         if stored is None:
             lacking = f"the table {options.db_table}"
-        elif _has_other_search_columns(fields, database, stored):
-            # This comes first, because such a model also has other columns in each database.
-            return "a search index, whose model depends on the database; build it again"
         elif absent := [it.column for it in fields if _column_name(it, stored) is None]:
             lacking = f"the column {stored.name}.{absent[0]}"
         else:
@@ -170,16 +193,6 @@ def _reason_to_omit(
         raise CommandError(text)
 
     return None
-
-
-def _has_other_search_columns(fields: list[Any], database: Database, stored: Stored) -> bool:
-    """Wagtail's index has text in SQLite and vectors in PostgreSQL, and neither gives the other."""
-    vectors = {name for name, kind in stored.columns.items() if kind == "tsvector"}
-    return any(
-        (field.column in vectors) != (field.db_type(database.connection) == "tsvector")
-        for field in fields
-        if field.column in stored.columns
-    )
 
 
 def _column_name(field: Any, stored: Stored) -> str | None:

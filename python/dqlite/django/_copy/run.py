@@ -17,7 +17,7 @@ from django.db import Error
 from dqlite.django._copy.comparison import Checksum, checksum_of, difference
 from dqlite.django._copy.databases import Database, PostgreSQL, SQLite, new_connection, opened
 from dqlite.django._copy.migrated_rows import MigratedRows
-from dqlite.django._copy.plan import check_migrations, make_plan
+from dqlite.django._copy.plan import check_migrations, make_plan, refuse_one_database
 from dqlite.django._copy.table import Table
 from dqlite.django._copy.unfit_numbers import refuse_unfit_numbers
 
@@ -34,6 +34,7 @@ def copy(source_alias: str, target_alias: str, say: Say, warn: Say) -> None:
         opened(new_connection(target_alias)) as target,
     ):
         try:
+            refuse_one_database(source_alias, target_alias)
             check_migrations(source_alias, target_alias)
             plan = make_plan(source, target)
             summary = _fill(source, target, plan.tables, say)
@@ -68,13 +69,14 @@ def _fill(source: Database, target: Database, pairs: Pairs, say: Say) -> str:
     # The first check may take longer than a transaction may be idle. The second one is quick, and
     # sees what others have written before the lock.
     names = [new.name for _, new in pairs]
-    migrated = MigratedRows([new for _, new in pairs])
+    migrated = MigratedRows([new for _, new in pairs], [old for old, _ in pairs])
     migrated.refuse_others()
     source.begin_snapshot([old.name for old, _ in pairs])
     if isinstance(source, PostgreSQL) and isinstance(target, SQLite):
         refuse_unfit_numbers([old for old, _ in pairs])
     target.begin_writing(names)
     migrated.refuse_others()
+    _refuse_references(target, names)
 
     counts = [old.count() for old, _ in pairs]
     with target.without_triggers(names):
@@ -130,6 +132,17 @@ def _is_copied(source: Database, target: Database, pairs: Pairs) -> bool:
     source.execute("ROLLBACK")
     target.execute("ROLLBACK")
     return False
+
+
+def _refuse_references(target: Database, names: Sequence[str]) -> None:
+    """Protect the rows of other tables: a cascade would delete them, or their ids would mislead."""
+    for table in target.referring_tables(names):
+        if target.execute(f"SELECT 1 FROM {table} LIMIT 1"):
+            text = (
+                f"{target.alias!r} has rows in {table}, which is not copied, but refers to a table "
+                "that is. Move these rows elsewhere until the copy is done"
+            )
+            raise CommandError(text)
 
 
 def _copy_rows(old: Table, new: Table, progress: _Progress) -> Checksum:

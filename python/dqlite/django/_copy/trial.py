@@ -7,7 +7,7 @@ from collections.abc import Generator
 from contextlib import ExitStack, contextmanager, redirect_stdout
 from functools import partial
 from io import StringIO
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 from unittest.mock import patch
 
 from django.apps import apps
@@ -19,6 +19,7 @@ from django.db.backends.sqlite3.base import DatabaseWrapper
 from django.db.models import signals
 from django.test.utils import override_settings
 
+from dqlite.django import _private
 from dqlite.django._copy.databases import Database, SQLite
 
 _IN_MEMORY: Final = {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:", "OPTIONS": {}}
@@ -52,7 +53,13 @@ def _in_place_of_all_aliases(scratch: Any) -> Generator[None]:
     """Many data migrations write to the default alias, and some look at its ENGINE."""
     real = {alias: connections[alias] for alias in connections}
 
-    with patch.dict(connections.settings, dict.fromkeys(real, scratch.settings_dict)):
+    with ExitStack() as stack:
+        # A module may have kept a connection or a cursor since its import.
+        for connection in real.values():
+            stack.enter_context(_private.wrapping_statements(connection, _refuse_statement))
+
+        in_memory = dict.fromkeys(real, scratch.settings_dict)
+        stack.enter_context(patch.dict(connections.settings, in_memory))
         try:
             _clear_cached_rows()
             for alias in real:
@@ -62,6 +69,11 @@ def _in_place_of_all_aliases(scratch: Any) -> Generator[None]:
             for alias, connection in real.items():
                 connections[alias] = connection
             _clear_cached_rows()
+
+
+def _refuse_statement(*_: Any) -> NoReturn:
+    text = "the project has kept a connection to a real database, and uses it during `migrate`"
+    raise RuntimeError(text)
 
 
 def _clear_cached_rows() -> None:
@@ -74,10 +86,16 @@ def _clear_cached_rows() -> None:
 def _without_other_effects() -> Generator[None]:
     no_cache = {"BACKEND": "django.core.cache.backends.dummy.DummyCache"}
     files = {"BACKEND": "django.core.files.storage.InMemoryStorage"}
+    no_mail = "django.core.mail.backends.dummy.EmailBackend"
+
+    mail: dict[str, Any] = {"EMAIL_BACKEND": no_mail}
+    if hasattr(settings, "MAILERS"):  # Django 6.1 then ignores EMAIL_BACKEND
+        mail = {"MAILERS": {name: {"BACKEND": no_mail} for name in settings.MAILERS}}
+
     harmless = override_settings(
         CACHES=dict.fromkeys(settings.CACHES, no_cache),
         STORAGES=dict.fromkeys(settings.STORAGES, files),
-        EMAIL_BACKEND="django.core.mail.backends.dummy.EmailBackend",
+        **mail,
     )
 
     with ExitStack() as stack:

@@ -138,8 +138,12 @@ def _plain_decimal(field: Any) -> Any:
 
 
 def _read_decimal(read: Convert, stored: Any) -> decimal.Decimal:
-    # Django would round an integer to 15 digits, although SQLite has all of them.
-    return decimal.Decimal(stored) if isinstance(stored, int) else read(stored)
+    # Django rounds an integer to 15 digits, although SQLite has all of them. That is right only for
+    # one that was a float: SQLite stores 1234567890123450000.00 as 1234567890123450112.
+    if isinstance(stored, int):
+        rounded = _OF_SQLITE.create_decimal(stored)
+        return rounded if float(rounded) == stored else decimal.Decimal(stored)
+    return read(stored)
 
 
 def _decimal_for_sqlite(value: decimal.Decimal) -> str:

@@ -50,9 +50,15 @@ def fill():
     Thing.tags.through.objects.create(thing_id=1, tag_id=TAG)
     Line.objects.create(thing_id=1, number=1)
     things.bulk_create(Thing(id=number) for number in range(10, 1500))
+    things.filter(id=11).update(price=Decimal("1234567890123450000.0000"))  # no float has it
 
     connection.cursor().execute("SELECT setval('store_thing_id_seq', 5000)")
     connection.cursor().execute("CREATE TABLE legacy AS SELECT 1 AS a")
+
+    # The project has replaced a SearchVectorField by text for its move. That is no search index.
+    connection.cursor().execute(
+        "ALTER TABLE store_installation ALTER name TYPE tsvector USING name::tsvector"
+    )
 
 
 def check(next_id):
