@@ -131,3 +131,7 @@ def test_data_moves_in_and_back_and_a_failed_run_changes_nothing(project):
     for table in "store_thing", "store_installation", "auth_permission":
         query = f"SELECT t::text FROM {table} t ORDER BY id"
         assert back.execute(query).fetchall() == old.execute(query).fetchall()
+
+    # `flush` skips the unmanaged table, and makes content types that no migration knows.
+    flush = "call_command('flush', interactive=False)"
+    assert "does not make, in store_log. If all rows" in project.copy(moving_in, Checking=flush)

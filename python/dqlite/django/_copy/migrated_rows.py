@@ -20,6 +20,7 @@ from dqlite.django._copy import trial
 from dqlite.django._copy.plan import Catalog, table_in
 from dqlite.django._copy.table import Table
 
+Counts = dict[Table, int]
 Rows = list[tuple[str, ...]]
 """The values that a run of ``migrate`` would repeat, as text."""
 
@@ -60,16 +61,17 @@ class MigratedRows:
             )
             raise CommandError(text)
 
-    def _with_other_rows(self, counts: dict[Table, int]) -> list[str]:
-        if not counts or not _other_rows(counts, self._after_flush):
-            return []
+    def _with_other_rows(self, counts: Counts) -> list[str]:
+        """Each trial clears some tables, and the next one runs only if others remain."""
+        if counts:
+            counts = _other_rows(counts, self._after_flush)
+        if counts:
+            counts = _other_rows(counts, self._made)
+        if counts and all(count <= len(self._made[table]) for table, count in counts.items()):
+            counts = _other_rows(counts, self._made, self._made_again)
+        return [table.name for table in counts]
 
-        others = _other_rows(counts, self._made)
-        if others and all(count <= len(self._made[table]) for table, count in counts.items()):
-            others = _other_rows(counts, self._made, self._made_again)
-        return others
-
-    def _advice(self, counts: dict[Table, int]) -> str:
+    def _advice(self, counts: Counts) -> str:
         """Offer no command that deletes the real data of a user who has swapped the aliases."""
         source, target = self._of_source[0].database.alias, self._tables[0].database.alias
         old, new = sum(table.count() for table in self._of_source), sum(counts.values())
@@ -124,15 +126,15 @@ def _trial(tables: Sequence[Table], *, runs_migrations: bool) -> dict[Table, Row
 
 
 def _other_rows(
-    counts: dict[Table, int], made: dict[Table, Rows], again: dict[Table, Rows] | None = None
-) -> list[str]:
-    """Return the names of the tables with a row that is not among those of the trial."""
-    return [
-        table.name
+    counts: Counts, made: dict[Table, Rows], again: dict[Table, Rows] | None = None
+) -> Counts:
+    """Keep the tables with a row that is not among those of the trial."""
+    return {
+        table: count
         for table, count in counts.items()
         if count > len(made[table])
         or not _are_among(_rows(table), made[table], (again or made)[table])
-    ]
+    }
 
 
 def _are_among(rows: Rows, made: Rows, again: Rows) -> bool:

@@ -15,7 +15,8 @@ from django.db import connections
 
 class Output(io.StringIO):
     def write(self, text):
-        exec(code_at_output.pop(text.partition(" ")[0], ""), {"connections": connections})
+        names = {"call_command": call_command, "connections": connections}
+        exec(code_at_output.pop(text.partition(" ")[0], ""), names)
         return super().write(text)
 
 
