@@ -4,6 +4,7 @@ mod backup;
 mod certificates;
 mod cli;
 mod cluster;
+mod column;
 mod commands;
 mod coordination;
 mod export;

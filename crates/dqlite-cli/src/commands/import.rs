@@ -7,9 +7,9 @@ use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Failure, Result};
 use crate::file::input::Input;
 use crate::import::copy::{CopyOptions, Existing};
-use crate::import::copy_file;
 use crate::import::text::options::{BadRows, TextOptions};
 use crate::import::text::rejected;
+use crate::import::{copy_file, postgresql};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -55,6 +55,7 @@ impl Import {
                 }
                 rejected::check(path)?;
             }
+            postgresql::refuse_directory(&self.file)?;
             let input = Input::open(&self.file, progress)?;
             copy_file(config, &input, &self.text, options, &|_| Ok(()), progress)
         })

@@ -20,10 +20,11 @@ use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Failure, Result};
 use crate::cli::progress::{Progress, Unit};
 use crate::cli::retry::Patience;
+use crate::column::declared;
 use crate::file::output;
 use crate::file::partial::{self, PartialDirectory};
 use crate::file::schema::quoted;
-use crate::format::{Record, quoted_text};
+use crate::format::Record;
 
 const REPORTED_ROWS: u64 = 1024;
 
@@ -127,10 +128,8 @@ fn write_table(
     progress: &mut Progress,
 ) -> Result<()> {
     let mut transaction = connection.transaction_with(Behavior::Deferred)?;
-    let literal = quoted_text(table);
-    let sql = format!("SELECT name FROM pragma_table_xinfo({literal}) WHERE hidden <> 1");
-    let names: Vec<(String,)> = transaction.query_as(&sql, ())?;
-    let names: Vec<String> = names.into_iter().map(|(name,)| name).collect();
+    let columns = declared::columns(&mut transaction, table)?;
+    let names: Vec<String> = columns.iter().map(|column| column.name.clone()).collect();
     let table = quoted(table);
     let bytes = |name: &String| {
         let name = quoted(name);
@@ -166,13 +165,17 @@ fn write_table(
         for (at, text) in &whole_texts {
             values[*at] = ValueRef::Text(text);
         }
-        writer.row(
-            &Record {
-                names: &names,
-                values,
-            },
-            out,
-        )?;
+
+        let needs_mark = |at: &usize| {
+            let column_type = columns[*at].column_type;
+            column_type.is_some_and(|column_type| column_type.needs_mark(values[*at]))
+        };
+        let record = Record {
+            names: &names,
+            marked: (0..names.len()).filter(needs_mark).collect(),
+            values,
+        };
+        writer.row(&record, out)?;
         report(writer, progress);
     }
     Ok(())

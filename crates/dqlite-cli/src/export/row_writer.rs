@@ -12,7 +12,7 @@ use crate::format::{self, Delimiters, Format, Mode, Record, Style, formulas};
 /// The separators that an import looks for.
 pub(crate) const SEPARATORS: [char; 4] = [',', ';', '\t', '|'];
 /// What ends a field or a line of TSV.
-const BREAKS: [u8; 3] = *b"\t\n\r";
+pub(crate) const BREAKS: [u8; 3] = *b"\t\n\r";
 
 /// The formats of exported files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -136,7 +136,7 @@ impl RowWriter {
             .map(|name| ValueRef::Text(name.as_bytes()))
             .collect();
         let before = self.exported;
-        self.line(&names, Line::Header, out)?;
+        self.line(&names, &[], Line::Header, out)?;
         self.exported = before;
         Ok(())
     }
@@ -155,7 +155,7 @@ impl RowWriter {
         }
         match &mut self.json {
             Some(json) => json.row(record, out),
-            None => self.line(&record.values, Line::Row, out),
+            None => self.line(&record.values, &record.marked, Line::Row, out),
         }
     }
 
@@ -167,7 +167,13 @@ impl RowWriter {
         Ok(self.exported)
     }
 
-    fn line(&mut self, values: &[ValueRef<'_>], kind: Line, out: &mut dyn Write) -> io::Result<()> {
+    fn line(
+        &mut self,
+        values: &[ValueRef<'_>],
+        marked: &[usize],
+        kind: Line,
+        out: &mut dyn Write,
+    ) -> io::Result<()> {
         let (separator, end) = if self.has_tabs {
             (b'\t', "\n")
         } else {
@@ -176,8 +182,26 @@ impl RowWriter {
         let mut line = Vec::new();
         for (at, value) in values.iter().enumerate() {
             line.extend((at > 0).then_some(separator));
+            let is_marked = marked.binary_search(&at).is_ok();
             match *value {
-                ValueRef::Text(text) | ValueRef::Iso8601(text) => self.text(text, kind, &mut line),
+                ValueRef::Text(text) | ValueRef::Iso8601(text) => {
+                    let field = self.field(text);
+                    let written = String::from_utf8_lossy(&field);
+                    // A name has no need to hide the separators of other dialects.
+                    let is_quoted = if kind == Line::Header && !self.has_tabs {
+                        is_numeral(&written) || format::csv_needs_quotes(&field)
+                    } else {
+                        is_marked || needs_quotes(&written, self.has_tabs)
+                    };
+                    if is_quoted {
+                        format::csv_quoted(&field, &mut line);
+                    } else {
+                        line.extend(field);
+                    }
+                }
+                number if is_marked => {
+                    format::csv_quoted(quoted_number(number).as_bytes(), &mut line);
+                }
                 ValueRef::Blob([]) => line.extend(b"\"\""),
                 ValueRef::Blob(bytes) => line.extend(format::hex(bytes).bytes()),
                 ValueRef::Float(number) if self.has_tabs => {
@@ -190,7 +214,8 @@ impl RowWriter {
         out.write_all(&line)
     }
 
-    fn text(&mut self, bytes: &[u8], kind: Line, line: &mut Vec<u8>) {
+    /// A text with its escapes, but without quotes.
+    fn field(&mut self, bytes: &[u8]) -> Vec<u8> {
         let text = String::from_utf8_lossy(bytes);
         let mut field = Vec::new();
         if !self.keeps_formulas && formulas::needs_escape(&text) {
@@ -198,18 +223,12 @@ impl RowWriter {
             field.push(b'\'');
         }
 
-        let is_numeral = text.parse::<f64>().is_ok();
         if !self.has_tabs {
-            // A column of bare `a;b` would be read as two.
-            let has_separator = kind == Line::Row && text.contains(SEPARATORS);
             field.extend_from_slice(bytes);
-            if is_numeral || has_separator {
-                return format::csv_quoted(&field, line);
-            }
-            return format::csv(&field, line);
+            return field;
         }
 
-        self.exported.numerals += u64::from(is_numeral);
+        self.exported.numerals += u64::from(is_numeral(&text));
         for (at, byte) in bytes.iter().enumerate() {
             // `Plan B:\nnone` looks like the path `C:\new`. Then an import would read no escape of
             // the whole file.
@@ -219,15 +238,29 @@ impl RowWriter {
                 format::tsv(&[*byte], &mut field);
             }
         }
-
-        // Programs that split lines at tabs expect no quotes, so they appear only where needed.
-        let has_break = field.iter().any(|byte| BREAKS.contains(byte));
-        if has_break || matches!(field.first(), None | Some(b'"')) {
-            format::csv_quoted(&field, line);
-        } else {
-            line.append(&mut field);
-        }
+        field
     }
+}
+
+/// Returns true if a text of a row gets quotes in any column. `field` has its escapes.
+pub(crate) fn needs_quotes(field: &str, has_tabs: bool) -> bool {
+    let bytes = field.as_bytes();
+    if has_tabs {
+        // Programs that split lines at tabs expect no quotes, so they appear only where needed.
+        let has_break = bytes.iter().any(|byte| BREAKS.contains(byte));
+        return has_break || matches!(bytes.first(), None | Some(b'"'));
+    }
+    // A column of bare `a;b` would be read as two.
+    is_numeral(field) || field.contains(SEPARATORS) || format::csv_needs_quotes(bytes)
+}
+
+/// A marked number. Infinity is `1e999`, because `"Inf"` is a marked text.
+pub(crate) fn quoted_number(number: ValueRef<'_>) -> String {
+    String::from_utf8_lossy(&format::literal(number)).into_owned()
+}
+
+fn is_numeral(text: &str) -> bool {
+    text.parse::<f64>().is_ok()
 }
 
 /// Returns true if an import takes the end of a text for a drive letter.

@@ -107,14 +107,19 @@ fn as_text(text: &[u8], escapes_formulas: bool) -> Cow<'_, [u8]> {
     }
 }
 
-/// Puts a value in quotes where `sqlite3` does. An empty text differs from NULL.
-pub(crate) fn csv(value: &[u8], line: &mut Vec<u8>) {
-    let is_special = |byte: &u8| !byte.is_ascii_graphic() || matches!(byte, b'"' | b'\'' | b',');
-    if !value.is_empty() && !value.iter().any(is_special) {
-        line.extend_from_slice(value);
-    } else {
+/// Puts a value in quotes if it needs them.
+fn csv(value: &[u8], line: &mut Vec<u8>) {
+    if csv_needs_quotes(value) {
         csv_quoted(value, line);
+    } else {
+        line.extend_from_slice(value);
     }
+}
+
+/// Returns true if `sqlite3` puts the value in quotes. An empty text differs from NULL.
+pub(crate) fn csv_needs_quotes(value: &[u8]) -> bool {
+    let is_special = |byte: &u8| !byte.is_ascii_graphic() || matches!(byte, b'"' | b'\'' | b',');
+    value.is_empty() || value.iter().any(is_special)
 }
 
 /// Puts a value in quotes.

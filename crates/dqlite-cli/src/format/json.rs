@@ -12,6 +12,9 @@ use dqlite_client::proto::internal::name_index::MAX_SCANNED_NAMES;
 use super::value::real;
 use super::{Format, Record};
 
+/// Follows a value that an import must not convert. Other readers of JSON skip it as white space.
+pub(crate) const MARK: char = '\t';
+
 /// Writes one array of objects.
 #[derive(Default)]
 pub(super) struct Array {
@@ -61,6 +64,9 @@ pub(crate) fn object(record: &Record<'_>) -> String {
         }
         text.push(':');
         push_value(*value, &mut text);
+        if record.marked.binary_search(&at).is_ok() {
+            text.push(MARK);
+        }
     }
     text.push('}');
     text

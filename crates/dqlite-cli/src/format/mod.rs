@@ -19,8 +19,8 @@ use clap::ValueEnum;
 use dqlite_client::Row;
 use dqlite_client::proto::ValueRef;
 
-pub(crate) use delimited::{Delimiters, csv, csv_quoted, tsv};
-pub(crate) use json::object as json_object;
+pub(crate) use delimited::{Delimiters, csv_needs_quotes, csv_quoted, tsv};
+pub(crate) use json::{MARK as JSON_MARK, object as json_object};
 pub(crate) use value::{hex, literal, quoted_name, quoted_text, real, text};
 
 /// An output format.
@@ -138,6 +138,8 @@ impl Style {
 pub(crate) struct Record<'a> {
     pub(crate) names: &'a [String],
     pub(crate) values: Vec<ValueRef<'a>>,
+    /// The positions of the values that an import must not convert. Only exports have some.
+    pub(crate) marked: Vec<usize>,
 }
 
 impl<'a> Record<'a> {
@@ -146,6 +148,7 @@ impl<'a> Record<'a> {
         Self {
             names: row.columns(),
             values: (0..row.len()).map(value).collect(),
+            marked: Vec::new(),
         }
     }
 }
@@ -192,7 +195,12 @@ mod tests {
         let (mut format, mut out) = (style.start(), Vec::new());
         for values in rows {
             let names = &names;
-            format.row(&Record { names, values }, &mut out).unwrap();
+            let record = Record {
+                names,
+                values,
+                marked: Vec::new(),
+            };
+            format.row(&record, &mut out).unwrap();
         }
         format.end(&mut out).unwrap();
         String::from_utf8(out).unwrap()

@@ -6,6 +6,7 @@ pub(crate) mod copy;
 mod identity;
 mod node_dump;
 pub(crate) mod pages;
+pub(crate) mod postgresql;
 mod report;
 mod rows_file;
 pub(crate) mod text;
@@ -72,6 +73,7 @@ pub(crate) fn copy_file(
         file.import(progress)
     };
 
+    postgresql::refuse_dump(input)?;
     let format = match input.content() {
         Content::Other => text.format_of(input)?,
         Content::Sqlite | Content::Lz4 => FileFormat::Sqlite,
@@ -185,7 +187,7 @@ impl CheckedFile<'_> {
         Ok(report::with_unescaped(report, unescaped))
     }
 
-    /// The number of the rows of a wrong length, and of those that the table has refused.
+    /// The number of the rows that do not fit, and of those that the table has refused.
     fn skipped(&self, refused: &[(i64, String)]) -> u64 {
         let misfits = self.loaded.as_ref().map_or(0, |loaded| loaded.skipped);
         misfits + refused.len() as u64

@@ -11,7 +11,7 @@ use super::identity::{Identity, StoredId};
 use super::report;
 use super::text::loaded::LoadedTable;
 use super::text::options::{FileFormat, TextOptions};
-use super::text::target::TargetColumn;
+use super::text::target::{TargetColumn, with_other_text};
 use super::text::{self, rejected};
 use crate::cli::failure::{Failure, Result};
 use crate::cli::progress::{Progress, counted};
@@ -41,6 +41,8 @@ pub(super) enum Prepared {
 struct Target {
     /// None if the import creates the table.
     columns: Vec<TargetColumn>,
+    /// The names of those `char(32)` columns that are not for UUIDs.
+    with_other_text: Vec<String>,
     /// The imports of this file that have added their rows.
     added_by: Vec<StoredId>,
     added: Option<Added>,
@@ -74,8 +76,10 @@ impl RowsFile<'_> {
     fn read_target(&self, identity: &Identity, table: &str) -> Result<Target> {
         let mut connection = Connection::open(self.config)?;
         let mut transaction = connection.transaction_with(Behavior::Deferred)?;
+        let columns = TargetColumn::all(&mut transaction, table)?;
         let mut target = Target {
-            columns: TargetColumn::all(&mut transaction, table)?,
+            with_other_text: with_other_text(&mut transaction, table, &columns)?,
+            columns,
             added_by: Vec::new(),
             added: None,
         };
@@ -98,6 +102,7 @@ impl RowsFile<'_> {
             self.format,
             self.text,
             &target.columns,
+            &target.with_other_text,
             progress,
         )
     }

@@ -5,8 +5,10 @@ use rusqlite::types::Value;
 use super::numbers::{self, Notation, Number};
 use super::options::Decimal;
 use super::rows::Cell;
-use super::target::Affinity;
+use super::target::{Affinity, TargetColumn};
+use super::typed;
 use crate::cli::failure::{Failure, Result};
+use crate::column::{ColumnType, Reason, uuid_digits};
 use crate::export::row_writer::unambiguous;
 use crate::format::real;
 
@@ -80,6 +82,8 @@ impl Reading {
 pub(super) struct TypeGuess {
     /// How the existing column converts values; `None` in a new table.
     affinity: Option<Affinity>,
+    /// The type of the existing column, if its values must fit.
+    column_type: Option<ColumnType>,
     point: Reading,
     comma: Reading,
     /// The first number that contains a point or comma.
@@ -103,6 +107,8 @@ enum Rule {
     /// A field is a number if that number is printed in the same way.
     Mixed,
     Blobs,
+    /// Each value must fit the type. Numbers have this decimal sign.
+    Typed(ColumnType, Decimal),
 }
 
 /// A column of the file as it is stored.
@@ -117,21 +123,31 @@ pub(super) struct Column {
 }
 
 impl TypeGuess {
-    pub(super) fn new(affinity: Option<Affinity>) -> Self {
+    pub(super) fn new(target: Option<&TargetColumn>) -> Self {
         Self {
-            affinity,
+            affinity: target.map(|target| target.affinity),
+            column_type: target.and_then(|target| target.column_type),
             ..Self::default()
         }
     }
 
+    /// Takes the column for one of text, whatever its type.
+    pub(super) const fn forget_type(&mut self) {
+        self.column_type = None;
+    }
+
     /// Looks at the next value.
     pub(super) fn see(&mut self, line: i64, cell: Cell<'_>) {
+        if let Some(column_type) = self.column_type {
+            return self.see_typed(line, cell, column_type);
+        }
+
         // With its apostrophe, `'-5` is no number.
         let Some(text) = cell.written() else { return };
         if self.affinity == Some(Affinity::Blob) && cell.blob().is_none() {
             self.no_blob.see(line, text);
         }
-        if matches!(cell, Cell::Text(_)) {
+        if matches!(cell, Cell::Text(_) | Cell::MarkedText(_)) {
             self.texts += 1;
             return;
         }
@@ -158,6 +174,34 @@ impl TypeGuess {
         }
     }
 
+    /// The type leaves two questions open: the decimal sign, and whether `char(32)` is for UUIDs.
+    fn see_typed(&mut self, line: i64, cell: Cell<'_>, column_type: ColumnType) {
+        let Some(text) = cell.text() else { return };
+        if !column_type.is_certain() && !text.is_empty() && uuid_digits(text).is_none() {
+            return self.forget_type();
+        }
+
+        // A bare 1 in a `BOOLEAN` column, too, shows that the quotes of other columns mark text.
+        self.bare_numbers += usize::from(matches!(cell, Cell::Bare(_)) && is_plain_number(text));
+
+        let is_field = matches!(cell, Cell::Bare(_) | Cell::Quoted(_) | Cell::Escaped(_));
+        if !column_type.kind.is_number() || !is_field {
+            return;
+        }
+
+        // A value such as `n/a` is refused later, and must not hide the sign of the others.
+        let text = numbers::unpadded(text);
+        let is_number = |decimal| numbers::read(&text, decimal).is_some();
+        if !is_number(Decimal::Point) && !is_number(Decimal::Comma) {
+            return;
+        }
+        self.point.see(line, &text, Decimal::Point);
+        self.comma.see(line, &text, Decimal::Comma);
+        if text.contains(['.', ',']) {
+            self.with_sign.see(line, &text);
+        }
+    }
+
     /// Decides how each column is stored. Only JSON has no separator.
     pub(super) fn settle(
         guesses: &[Self],
@@ -175,9 +219,15 @@ impl TypeGuess {
         let decimal = decimal.or(first.filter(|first| shown.all(|other| other == *first)));
         let quotes_mark_text = guesses.iter().any(|guess| guess.bare_numbers > 0);
         let column = |guess: &Self| {
-            let column = match guess.declared() {
-                Some(column) => column,
-                None => guess.of_fields(guess.decimal(separator, decimal)?, quotes_mark_text),
+            let column = match (guess.column_type, guess.declared()) {
+                (Some(column_type), _) => {
+                    let sign = guess.decimal(separator, decimal)?.or(decimal);
+                    guess.typed(column_type, sign.unwrap_or(Decimal::Point))
+                }
+                (None, Some(column)) => column,
+                (None, None) => {
+                    guess.of_fields(guess.decimal(separator, decimal)?, quotes_mark_text)
+                }
             };
             Ok(Column {
                 quotes_mark_text,
@@ -187,7 +237,15 @@ impl TypeGuess {
         guesses.iter().map(column).collect()
     }
 
-    /// The column, if its declared type decides.
+    fn typed(&self, column_type: ColumnType, decimal: Decimal) -> Column {
+        self.column(
+            "",
+            Rule::Typed(column_type, decimal),
+            self.grouping(decimal),
+        )
+    }
+
+    /// The column, if its affinity decides.
     fn declared(&self) -> Option<Column> {
         match self.affinity? {
             Affinity::Text => Some(self.column("", Rule::Text, None)),
@@ -202,6 +260,10 @@ impl TypeGuess {
     }
 
     fn of_json(&self) -> Column {
+        if let Some(column_type) = self.column_type {
+            return self.typed(column_type, Decimal::Point);
+        }
+
         let Reading {
             misfit,
             doubtful,
@@ -242,10 +304,15 @@ impl TypeGuess {
             (_, 0) => "REAL",
             _ => "",
         };
-        let note = reading.grouped.describe();
-        let note =
-            note.map(|value| format!("is read as numbers with thousands separators: {value}"));
-        self.column(type_name, Rule::Numbers(decimal), note)
+        self.column(type_name, Rule::Numbers(decimal), self.grouping(decimal))
+    }
+
+    /// The note on separators between thousands.
+    fn grouping(&self, decimal: Decimal) -> Option<String> {
+        let value = self.reading(decimal).grouped.describe()?;
+        Some(format!(
+            "is read as numbers with thousands separators: {value}"
+        ))
     }
 
     /// The value that makes a column text whose other values are mostly numbers.
@@ -309,29 +376,39 @@ impl TypeGuess {
 
 impl Column {
     /// The value that is stored for a cell.
-    pub(super) fn value(&self, cell: Cell<'_>) -> Value {
+    pub(super) fn value(&self, cell: Cell<'_>) -> Result<Value, Reason> {
         let Some(text) = cell.text() else {
-            return Value::Null;
+            return Ok(Value::Null);
         };
         let read = |decimal| numbers::read(text, decimal).map(|(number, _)| number);
         let number = match (self.rule, cell) {
-            (Rule::Blobs, _) => {
-                return cell
-                    .blob()
-                    .map_or_else(|| Value::Text(text.to_owned()), Value::Blob);
+            (Rule::Typed(column_type, decimal), _) => {
+                return typed::value(column_type, decimal, cell);
             }
-            (Rule::Text, _) | (_, Cell::Text(_) | Cell::Escaped(_)) => None,
-            (_, Cell::Number(_)) => read(Decimal::Point),
+            (Rule::Blobs, _) => match cell.blob() {
+                Some(bytes) => return Ok(Value::Blob(bytes)),
+                None => None,
+            },
+            (Rule::Text, _) | (_, Cell::Text(_) | Cell::MarkedText(_) | Cell::Escaped(_)) => None,
+            (_, Cell::Number(_) | Cell::MarkedNumber(_)) => read(Decimal::Point),
             // A declared type makes a number of it again.
             (_, Cell::Quoted(_)) if self.quotes_mark_text && is_plain_number(text) => None,
             (Rule::Numbers(decimal), _) => read(decimal),
             (Rule::Mixed, _) => read(Decimal::Point).filter(|number| is_printed_as(*number, text)),
         };
-        match number {
+        Ok(match number {
             Some(Number::Integer(number)) => Value::Integer(number),
             Some(Number::Real(number)) => Value::Real(number),
             None => Value::Text(text.to_owned()),
-        }
+        })
+    }
+
+    /// Returns true if the value is meant to differ from the text of the cell, as 1 from `true`.
+    pub(super) fn respells(&self, cell: Cell<'_>) -> bool {
+        let Rule::Typed(column_type, _) = self.rule else {
+            return false;
+        };
+        !column_type.kind.is_number() || cell.text().is_some_and(|text| text.trim().is_empty())
     }
 }
 

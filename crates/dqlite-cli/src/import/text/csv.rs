@@ -7,9 +7,10 @@ use std::mem;
 use encoding_rs::Encoding;
 
 use super::decode::{self, TextReader};
-use super::dialect::Dialect;
+use super::dialect::{self, Dialect};
 use super::escapes::{self, Backslashes};
 use super::limits::SAMPLE_BYTES;
+use super::marks::{self, Quoting};
 use super::options::{BadRows, FileFormat, Switch, TextOptions};
 use super::records::{Field, Parser, Record};
 use super::rows::{Cell, OnRow, Row, RowFile};
@@ -35,9 +36,11 @@ pub(super) struct CsvFile<'a> {
     options: &'a TextOptions,
     encoding: &'static Encoding,
     dialect: Dialect,
-    has_escapes: bool,
+    backslashes: Backslashes,
     /// True if `dqlite export` may have written the file.
     is_export: bool,
+    /// The existing column of each field, if quotes are the marks of an export; else none.
+    marked_columns: Vec<Option<&'a TargetColumn>>,
     empty_rows: EmptyRows,
     /// The line of the last row with a value. Only `KeepInner` needs it.
     last_filled_line: u64,
@@ -50,7 +53,7 @@ impl<'a> CsvFile<'a> {
         input: &'a Input,
         format: FileFormat,
         options: &'a TextOptions,
-        existing: &[TargetColumn],
+        existing: &'a [TargetColumn],
         progress: &mut Progress,
     ) -> Result<Self> {
         let encoding = decode::encoding_of(input, options.encoding.as_deref())?;
@@ -60,30 +63,36 @@ impl<'a> CsvFile<'a> {
             .read_to_end(&mut sample)
             .map_err(decode::read_failure)?;
         let sample = String::from_utf8_lossy(&sample);
-        let dialect = Dialect::find(&sample, format, options, existing)?;
+
+        // The backslashes come first: in PostgreSQL's format, a quote without an end is no error.
+        let separator = dialect::separator(&sample, format, options, existing);
+        let backslashes = find_backslashes(input, encoding, separator, options.escapes)?;
+        let mut settled = options.clone();
+        settled.separator = Some(separator);
+        let dialect = if backslashes == Backslashes::Postgresql {
+            Dialect::of_postgresql(&sample, &settled, existing)?
+        } else {
+            Dialect::find(&sample, format, &settled, existing)?
+        };
+
         for note in dialect.notes() {
             progress.note(&note);
         }
-        let has_escapes = match options.escapes {
-            None if dialect.separator == '\t' => {
-                let text = TextReader::open(input, encoding)?;
-                let found = Backslashes::of(text).map_err(decode::read_failure)?;
-                if let Some(note) = found.note() {
-                    progress.note(&format!("{input}: {note}"));
-                }
-                found == Backslashes::Escapes
-            }
-            chosen => chosen == Some(Switch::On),
-        };
-        let is_export = starts_like_export(input, &dialect)?;
+        if let (Some(note), None) = (backslashes.note(), options.escapes) {
+            progress.note(&format!("{input}: {note}"));
+        }
+
+        let is_export =
+            backslashes != Backslashes::Postgresql && starts_like_export(input, &dialect)?;
         let empty_rows = EmptyRows::of(&dialect, is_export, options, existing);
         let mut file = Self {
             input,
             options,
             encoding,
             dialect,
-            has_escapes,
+            backslashes,
             is_export,
+            marked_columns: Vec::new(),
             empty_rows,
             last_filled_line: 0,
             unescaped_names: 0,
@@ -98,10 +107,47 @@ impl<'a> CsvFile<'a> {
             file.dialect.header.push(name);
         }
 
+        if is_export {
+            let find = |name: &String| TargetColumn::find(existing, name);
+            let columns: Vec<_> = file.dialect.header.iter().map(find).collect();
+            if file.has_marks(&columns, progress)? {
+                file.marked_columns = columns;
+            }
+        }
         if empty_rows == EmptyRows::KeepInner {
             file.last_filled_line = file.find_last_filled_line(progress)?;
         }
         Ok(file)
+    }
+
+    /// This takes a pass of its own, because the last field can show another program.
+    fn has_marks(
+        &self,
+        columns: &[Option<&TargetColumn>],
+        progress: &mut Progress,
+    ) -> Result<bool> {
+        if columns.iter().flatten().all(|it| it.column_type.is_none()) {
+            return Ok(false);
+        }
+
+        progress.begin("reading", Unit::Bytes, self.input.bytes);
+        let mut quoting = Quoting::default();
+        self.each_record(progress, |record| {
+            if record.line < self.dialect.first_line {
+                return Ok(());
+            }
+            for (field, column) in record.fields.iter().zip(columns) {
+                let text = self.plain(&field.text);
+                quoting.see(
+                    field,
+                    self.cell(field, &text),
+                    *column,
+                    self.dialect.separator,
+                );
+            }
+            Ok(())
+        })?;
+        Ok(quoting.has_marks())
     }
 
     /// This takes a pass of its own, because any number of empty rows may precede a value.
@@ -129,7 +175,9 @@ impl<'a> CsvFile<'a> {
     }
 
     fn is_empty(&self, record: &Record) -> bool {
-        if self.is_export {
+        if self.is_postgresql() {
+            false
+        } else if self.is_export {
             record.filled() == 0
         } else {
             record.is_blank() && (self.dialect.width > 1 || !record.fields[0].is_quoted)
@@ -137,21 +185,23 @@ impl<'a> CsvFile<'a> {
     }
 
     fn plain<'t>(&self, text: &'t str) -> Cow<'t, str> {
-        if self.has_escapes {
-            escapes::unescape(text)
-        } else {
-            text.into()
-        }
+        escapes::unescape(text, self.backslashes)
+    }
+
+    fn is_postgresql(&self) -> bool {
+        self.backslashes == Backslashes::Postgresql
     }
 
     fn is_escaped(&self, text: &str) -> bool {
-        !self.options.keep_formulas && formulas::is_escaped(text)
+        !self.options.keep_formulas && !self.is_postgresql() && formulas::is_escaped(text)
     }
 
     fn cell<'t>(&self, field: &Field, text: &'t str) -> Cell<'t> {
-        if self.is_escaped(text) {
+        if self.is_postgresql() && field.text == escapes::NULL {
+            Cell::Null
+        } else if self.is_escaped(text) {
             Cell::Escaped(text)
-        } else if field.is_quoted {
+        } else if field.is_quoted || self.is_postgresql() && text.is_empty() {
             Cell::Quoted(text)
         } else if text.is_empty() {
             Cell::Null
@@ -169,6 +219,14 @@ impl<'a> CsvFile<'a> {
             .collect();
         let fields = record.fields.iter().zip(&texts);
         let mut cells: Vec<_> = fields.map(|(field, text)| self.cell(field, text)).collect();
+        for (at, column) in self.marked_columns.iter().enumerate().take(cells.len()) {
+            if let Some(column) = column
+                && record.fields[at].is_quoted
+            {
+                cells[at] = marks::marked(cells[at], column);
+            }
+        }
+
         let is_short = cells.len() < width && self.options.on_bad_row != BadRows::Pad;
         let fits = !is_short && record.filled() <= width;
         if fits {
@@ -277,6 +335,25 @@ impl EmptyRows {
             Some(Switch::Off) | None => Self::Skip,
         }
     }
+}
+
+/// Finds out what the backslashes of a file mean, unless the user has said so.
+fn find_backslashes(
+    input: &Input,
+    encoding: &'static Encoding,
+    separator: char,
+    chosen: Option<Switch>,
+) -> Result<Backslashes> {
+    let mut found = Backslashes::Literal;
+    if separator == '\t' && chosen != Some(Switch::Off) {
+        let text = TextReader::open(input, encoding)?;
+        found = Backslashes::of(text).map_err(decode::read_failure)?;
+    }
+
+    if chosen == Some(Switch::On) && found != Backslashes::Postgresql {
+        return Ok(Backslashes::Escapes);
+    }
+    Ok(found)
 }
 
 /// Returns true if the file begins with the bytes that `dqlite export` writes for its header. That

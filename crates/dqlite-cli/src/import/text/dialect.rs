@@ -37,13 +37,12 @@ impl Dialect {
         existing: &[TargetColumn],
     ) -> Result<Self> {
         let has_quotes = options.quotes != Some(Switch::Off);
-        let named = sample
-            .strip_prefix(NAMED_SEPARATOR)
-            .and_then(|rest| rest.chars().next());
-        let separator = options.separator.or(named);
-        let separator = separator.unwrap_or_else(|| detect(sample, format, has_quotes, existing));
+        let separator = separator(sample, format, options, existing);
         let mut records = records(sample, separator, has_quotes);
-        let skipped = options.skip.unwrap_or(0).max(named.is_some().into()) as u64;
+        let skipped = options
+            .skip
+            .unwrap_or(0)
+            .max(named(sample).is_some().into()) as u64;
         records.retain(|record| record.line > skipped && !record.is_blank());
         let empty = || no_rows(sample);
         let width = usual_width(&records).ok_or_else(empty)?;
@@ -92,6 +91,27 @@ impl Dialect {
         Ok(dialect)
     }
 
+    /// The same for PostgreSQL's text format. Quotes and blanks belong to its values.
+    pub(super) fn of_postgresql(
+        sample: &str,
+        options: &TextOptions,
+        existing: &[TargetColumn],
+    ) -> Result<Self> {
+        let mut options = options.clone();
+        options.quotes.get_or_insert(Switch::Off);
+        let mut dialect = Self::find(sample, FileFormat::Tsv, &options, existing)?;
+        dialect.syntax.skips_blanks = false;
+
+        // A last column that is empty in all rows has empty texts.
+        if !dialect.has_header {
+            let first = sample.lines().nth(options.skip.unwrap_or(0));
+            dialect.width = first.unwrap_or_default().split('\t').count();
+            check_width(dialect.width)?;
+            dialect.header.resize(dialect.width, String::new());
+        }
+        Ok(dialect)
+    }
+
     /// Says how the header was found, if that may be wrong.
     pub(super) fn notes(&self) -> Vec<String> {
         let above = self
@@ -108,6 +128,22 @@ impl Dialect {
         });
         above.chain(doubt).collect()
     }
+}
+
+/// The separator that the user or the file names, or else the one that the rows show.
+pub(super) fn separator(
+    sample: &str,
+    format: FileFormat,
+    options: &TextOptions,
+    existing: &[TargetColumn],
+) -> char {
+    let has_quotes = options.quotes != Some(Switch::Off);
+    let separator = options.separator.or(named(sample));
+    separator.unwrap_or_else(|| detect(sample, format, has_quotes, existing))
+}
+
+fn named(sample: &str) -> Option<char> {
+    sample.strip_prefix(NAMED_SEPARATOR)?.chars().next()
 }
 
 fn no_rows(sample: &str) -> Failure {

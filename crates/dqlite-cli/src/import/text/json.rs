@@ -17,6 +17,7 @@ use super::target::{Affinity, TargetColumn};
 use crate::cli::failure::{Context as _, Failure, Result};
 use crate::cli::progress::{Progress, Unit, counted};
 use crate::file::input::Input;
+use crate::format::JSON_MARK;
 
 /// A file whose keys are known.
 pub(super) struct JsonFile<'a> {
@@ -39,7 +40,7 @@ impl<'a> JsonFile<'a> {
         progress.begin("reading", Unit::Bytes, input.bytes);
         let (mut infinite_texts, mut keys_bytes) = (0, 0);
         let nans = each_object(input, encoding, progress, &mut |line, object| {
-            for (name, value) in object.0 {
+            for (name, value) in object.pairs {
                 if matches!(value.get(), "1e999" | "-1e999")
                     && let Some(column) = TargetColumn::find(existing, &name)
                     && column.affinity == Affinity::Text
@@ -97,17 +98,21 @@ impl RowFile for JsonFile<'_> {
     fn read(&self, progress: &mut Progress, on_row: OnRow<'_>) -> Result<Vec<String>> {
         let mut last = 0;
         each_object(self.input, self.encoding, progress, &mut |line, object| {
-            let texts = object.0.iter().map(|(_, value)| text(value.get()));
+            let texts = object.pairs.iter().map(|(_, value)| text(value.get()));
             let texts = texts
                 .collect::<Result<Vec<_>, _>>()
                 .map_err(|error| wrong(line, error))?;
             let mut cells = vec![Cell::Null; self.names.len()];
-            for ((name, value), text) in object.0.iter().zip(&texts) {
+            for ((name, value), text) in object.pairs.iter().zip(&texts) {
                 let place = self.positions.get(name.as_ref()).map(|at| &mut cells[*at]);
                 let Some(place @ Cell::Null) = place else {
                     return Err(wrong(line, format_args!("the key {name:?} appears twice")));
                 };
-                *place = cell(value.get(), text);
+                *place = match cell(value.get(), text) {
+                    Cell::Text(text) if object.is_marked(value) => Cell::MarkedText(text),
+                    Cell::Number(text) if object.is_marked(value) => Cell::MarkedNumber(text),
+                    cell => cell,
+                };
             }
             // Objects that share a line are numbered instead.
             last = line.max(last + 1);
@@ -136,19 +141,33 @@ fn check_keys(line: i64, count: usize, bytes: usize) -> Result<()> {
 }
 
 /// An object with its keys in the order of the file, and its values as they are written.
-struct Object<'t>(Vec<(Cow<'t, str>, &'t RawValue)>);
+struct Object<'t> {
+    text: &'t str,
+    pairs: Vec<(Cow<'t, str>, &'t RawValue)>,
+}
 
-impl<'de> Deserialize<'de> for Object<'de> {
+impl Object<'_> {
+    /// Returns true if an export has marked one of the values, which are parts of the text.
+    fn is_marked(&self, value: &RawValue) -> bool {
+        let start = value.get().as_ptr().addr() - self.text.as_ptr().addr();
+        let after = self.text[start + value.get().len()..].strip_prefix(JSON_MARK);
+        after.is_some_and(|rest| rest.starts_with([',', '}']))
+    }
+}
+
+struct Pairs<'t>(Vec<(Cow<'t, str>, &'t RawValue)>);
+
+impl<'de> Deserialize<'de> for Pairs<'de> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        struct Pairs;
-        impl<'de> Visitor<'de> for Pairs {
-            type Value = Object<'de>;
+        struct PairVisitor;
+        impl<'de> Visitor<'de> for PairVisitor {
+            type Value = Pairs<'de>;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("an object")
             }
 
-            fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Object<'de>, A::Error> {
+            fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Pairs<'de>, A::Error> {
                 let mut pairs = Vec::new();
                 while let Some((key, value)) = map.next_entry::<&RawValue, _>()? {
                     if pairs.len() == MAX_COLUMNS {
@@ -158,10 +177,10 @@ impl<'de> Deserialize<'de> for Object<'de> {
                     }
                     pairs.push((text(key.get()).map_err(A::Error::custom)?, value));
                 }
-                Ok(Object(pairs))
+                Ok(Pairs(pairs))
             }
         }
-        from.deserialize_map(Pairs)
+        from.deserialize_map(PairVisitor)
     }
 }
 
@@ -205,11 +224,12 @@ fn each_object(
     let mut nans = 0;
     let mut parse = |first: i64, text: &str| {
         let text = standard_numbers(text, &mut nans);
-        let object = serde_json::from_str(&text).map_err(|error| {
+        let parsed = serde_json::from_str(&text).map_err(|error| {
             let below = i64::try_from(error.line()).unwrap_or(1) - 1;
             wrong(first + below, error)
         });
-        each(first, object?)
+        let Pairs(pairs) = parsed?;
+        each(first, Object { text: &text, pairs })
     };
     let limit = ItemLimit::find();
     let (mut nesting, mut object) = (Nesting::default(), String::new());

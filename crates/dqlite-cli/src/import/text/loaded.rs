@@ -28,7 +28,7 @@ pub(crate) struct Appended {
     pub(crate) columns: Vec<TargetColumn>,
     /// True to leave out the rows that the table refuses.
     pub(crate) skips: bool,
-    /// The rows of a wrong length, which the staging table lacks.
+    /// The rows of a wrong length or with a wrong value, which the staging table lacks.
     pub(crate) misfits: u64,
 }
 

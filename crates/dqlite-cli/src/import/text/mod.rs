@@ -2,7 +2,7 @@
 //! found before anything is sent, and the copy into the cluster is the same for all files.
 //!
 //! ```text
-//! csv, json ─► rows ─► column_types ─► table ─► verify: does it say the same?
+//! csv, json ─► rows ─► column_types, typed ─► table ─► verify: does it say the same?
 //! ```
 
 mod column_types;
@@ -13,6 +13,7 @@ mod escapes;
 mod json;
 pub(crate) mod limits;
 pub(crate) mod loaded;
+mod marks;
 mod numbers;
 pub(crate) mod options;
 mod records;
@@ -21,6 +22,7 @@ mod rows;
 pub(crate) mod sql_dump;
 mod table;
 pub(crate) mod target;
+mod typed;
 mod verify;
 
 use dqlite_client::internal::platform;
@@ -49,6 +51,7 @@ pub(crate) fn load_rows(
     format: FileFormat,
     options: &TextOptions,
     existing: &[TargetColumn],
+    with_other_text: &[String],
     progress: &mut Progress,
 ) -> Result<(Database, LoadedTable)> {
     fill_temporary(|database| {
@@ -57,6 +60,7 @@ pub(crate) fn load_rows(
             input,
             name: options.table_name(input),
             existing,
+            with_other_text,
             options,
         };
         if format == FileFormat::Jsonl {

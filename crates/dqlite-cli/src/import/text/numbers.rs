@@ -1,5 +1,6 @@
 //! Numbers in text: with a decimal point or comma, and with separators between thousands. No I/O.
 
+use std::borrow::Cow;
 use std::net::Ipv4Addr;
 
 use super::options::Decimal;
@@ -33,6 +34,20 @@ pub(super) fn read(text: &str, decimal: Decimal) -> Option<(Number, Notation)> {
     match read_simple(text, decimal) {
         Some(number) => Some((number, Notation::Plain)),
         None => read_any(text, decimal),
+    }
+}
+
+/// Removes the zeros in front of a number, for a column that cannot hold `007` as a name.
+pub(super) fn unpadded(text: &str) -> Cow<'_, str> {
+    let text = text.trim();
+    let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
+    let sign = &text[..text.len() - unsigned.len()];
+
+    let digits = unsigned.bytes().take_while(u8::is_ascii_digit).count();
+    let zeros = unsigned.bytes().take_while(|byte| *byte == b'0').count();
+    match zeros.min(digits.saturating_sub(1)) {
+        0 => text.into(),
+        padding => format!("{sign}{}", &unsigned[padding..]).into(),
     }
 }
 

@@ -24,7 +24,8 @@ pub(crate) enum FileFormat {
     Jsonl,
 }
 
-/// What to do with rows that have too few or too many values, or that the table refuses.
+/// What to do with rows that have too few or too many values, a value that does not fit its
+/// column, or that the table refuses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum BadRows {
     /// Import nothing and name them.
@@ -92,7 +93,8 @@ pub(crate) struct TextOptions {
     /// The first row contains values if the table exists and the file names none of its columns.
     #[arg(long)]
     pub(super) detect_header: bool,
-    /// What to do with rows of another length, and with those that the table refuses.
+    /// What to do with rows of another length, with a value that does not fit its column, or that
+    /// the table refuses.
     #[arg(long, value_enum, default_value_t = BadRows::Stop)]
     pub(crate) on_bad_row: BadRows,
     /// Write the rows that are left out to this CSV file, with their lines and the reasons.

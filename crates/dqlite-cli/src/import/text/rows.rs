@@ -20,6 +20,10 @@ pub(super) enum Cell<'t> {
     Text(&'t str),
     /// A number of JSON.
     Number(&'t str),
+    /// A text that an export has marked, because its column held it against its type.
+    MarkedText(&'t str),
+    /// The same for a number.
+    MarkedNumber(&'t str),
 }
 
 impl<'t> Cell<'t> {
@@ -27,9 +31,12 @@ impl<'t> Cell<'t> {
         match self {
             Self::Null => None,
             Self::Escaped(field) => Some(field.split_at(1).1),
-            Self::Bare(text) | Self::Quoted(text) | Self::Text(text) | Self::Number(text) => {
-                Some(text)
-            }
+            Self::Bare(text)
+            | Self::Quoted(text)
+            | Self::Text(text)
+            | Self::Number(text)
+            | Self::MarkedText(text)
+            | Self::MarkedNumber(text) => Some(text),
         }
     }
 
@@ -41,21 +48,27 @@ impl<'t> Cell<'t> {
         }
     }
 
-    /// The bytes of a blob as exports write it: hexadecimal between separators, base64 in JSON.
+    /// The bytes of a blob: hexadecimal between separators, and base64 in JSON. PostgreSQL writes
+    /// `\x` and hexadecimal digits in both.
     pub(super) fn blob(self) -> Option<Vec<u8>> {
-        match self {
-            Self::Bare(text) | Self::Quoted(text) => {
-                let digit = |byte| u8::try_from(char::from(byte).to_digit(16)?).ok();
-                let (pairs, rest) = text.as_bytes().as_chunks();
-                let bytes = pairs
-                    .iter()
-                    .map(|[high, low]| Some(digit(*high)? << 4 | digit(*low)?));
-                bytes.collect::<Option<_>>().filter(|_| rest.is_empty())
-            }
-            Self::Text(text) => STANDARD.decode(text).ok(),
-            Self::Null | Self::Escaped(_) | Self::Number(_) => None,
+        let (Self::Bare(text) | Self::Quoted(text) | Self::Text(text)) = self else {
+            return None;
+        };
+        match text.strip_prefix(r"\x") {
+            Some(digits) => from_hex(digits),
+            None if matches!(self, Self::Text(_)) => STANDARD.decode(text).ok(),
+            None => from_hex(text),
         }
     }
+}
+
+fn from_hex(text: &str) -> Option<Vec<u8>> {
+    let digit = |byte| u8::try_from(char::from(byte).to_digit(16)?).ok();
+    let (pairs, rest) = text.as_bytes().as_chunks();
+    let bytes = pairs
+        .iter()
+        .map(|[high, low]| Some(digit(*high)? << 4 | digit(*low)?));
+    bytes.collect::<Option<_>>().filter(|_| rest.is_empty())
 }
 
 /// A row.

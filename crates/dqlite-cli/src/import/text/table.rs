@@ -12,14 +12,17 @@ use super::rejected::Misfits;
 use super::rows::{Cell, RowFile};
 use super::target::{self, TargetColumn};
 use super::verify;
-use crate::cli::failure::{Failure, Result};
+use crate::cli::failure::{Context as _, Failure, Result};
 use crate::cli::progress::{Progress, Unit, counted};
+use crate::column::Reason;
 use crate::file::database::Database;
 use crate::file::input::Input;
 use crate::file::schema::quoted;
 
 /// The choice of types, the load and the comparison each read the file.
 const PASSES: u64 = 3;
+/// The beginning of a value that a message quotes.
+const QUOTED_CHARS: usize = 60;
 
 /// Loads a file into a temporary database.
 pub(super) struct Loader<'a> {
@@ -28,6 +31,8 @@ pub(super) struct Loader<'a> {
     pub(super) name: String,
     /// The columns of the table in the cluster; none if it is new.
     pub(super) existing: &'a [TargetColumn],
+    /// The names of those `char(32)` columns that are not for UUIDs.
+    pub(super) with_other_text: &'a [String],
     pub(super) options: &'a TextOptions,
 }
 
@@ -51,7 +56,7 @@ impl Loader<'_> {
         }
         progress.begin("reading", Unit::Bytes, self.input.bytes * PASSES);
         self.database.execute("BEGIN")?;
-        let (columns, skipped, unescaped) = self.choose_types(file, &targets, progress)?;
+        let (columns, unescaped) = self.choose_types(file, &targets, progress)?;
         for (name, column) in names.iter().zip(&columns) {
             if let Some(note) = &column.note {
                 progress.note(&format!("the column {name} {note}"));
@@ -62,44 +67,52 @@ impl Loader<'_> {
             table: self.name.clone(),
             columns: stored.iter().map(|at| targets[*at].clone()).collect(),
             skips: self.options.on_bad_row == BadRows::Skip,
-            misfits: skipped,
+            misfits: 0,
         });
-        let loaded = LoadedTable {
-            skipped,
+        let mut loaded = LoadedTable {
+            skipped: 0,
             unescaped,
             keeps_formulas: self.options.keep_formulas,
             names,
             stored,
             appended,
         };
-        let select = self.fill(file, &loaded, &columns, progress)?;
-        self.verify(file, &loaded, &select, progress)?;
+
+        let mut misfits = Misfits::new(self.database, loaded.names.len(), self.options)?;
+        let select = self.fill(file, &loaded, &columns, &mut misfits, progress)?;
+        for note in misfits.judge().context(self.input)? {
+            progress.note(&format!("{}: {note}", self.input));
+        }
+        loaded.skipped = misfits.lines.len() as u64;
+        if let Some(appended) = &mut loaded.appended {
+            appended.misfits = loaded.skipped;
+        }
+
+        self.verify(file, &loaded, &columns, &select, &misfits.lines, progress)?;
         self.database.execute("COMMIT")?;
         Ok(loaded)
     }
 
-    /// Decides how the columns are stored. Also returns the number of rows that are left out, and
-    /// that of the apostrophes that are removed.
+    /// Decides how the columns are stored. Also returns the number of removed apostrophes.
     fn choose_types(
         &self,
         file: &impl RowFile,
         targets: &[&TargetColumn],
         progress: &mut Progress,
-    ) -> Result<(Vec<Column>, u64, u64)> {
+    ) -> Result<(Vec<Column>, u64)> {
         let width = file.header().len();
-        let guess = |at| {
-            TypeGuess::new(
-                targets
-                    .get(at)
-                    .map(|target: &&TargetColumn| target.affinity),
-            )
-        };
+        let guess = |at| TypeGuess::new(targets.get(at).copied());
         let mut guesses: Vec<TypeGuess> = (0..width).map(guess).collect();
-        let mut misfits = Misfits::new(self.database, width, self.options)?;
+        for (guess, target) in guesses.iter_mut().zip(targets) {
+            if self.with_other_text.contains(&target.name) {
+                guess.forget_type();
+            }
+        }
+
         let mut unescaped = file.unescaped_names() as u64;
         let notes = file.read(progress, &mut |row| {
             if !row.fits {
-                return misfits.add(row);
+                return Ok(());
             }
             for (guess, cell) in guesses.iter_mut().zip(row.cells) {
                 guess.see(row.line, *cell);
@@ -107,20 +120,20 @@ impl Loader<'_> {
             }
             Ok(())
         })?;
-        let in_file = |error: Failure| error.context(self.input);
-        for note in notes.into_iter().chain(misfits.judge().map_err(in_file)?) {
+        for note in notes {
             progress.note(&format!("{}: {note}", self.input));
         }
         let columns = TypeGuess::settle(&guesses, file.separator(), self.options.decimal);
-        Ok((columns.map_err(in_file)?, misfits.count, unescaped))
+        Ok((columns.context(self.input)?, unescaped))
     }
 
-    /// Creates the table and inserts the rows. Returns the query that reads them again.
+    /// Creates the table and inserts the rows that fit. Returns the query that reads them again.
     fn fill(
         &self,
         file: &impl RowFile,
         loaded: &LoadedTable,
         columns: &[Column],
+        misfits: &mut Misfits<'_>,
         progress: &mut Progress,
     ) -> Result<String> {
         let (table, names): (_, Vec<String>) = match &loaded.appended {
@@ -145,15 +158,27 @@ impl Loader<'_> {
         let mut insert = self
             .database
             .prepare(&format!("INSERT INTO {table} VALUES ({marks})"))?;
+
+        let targets = loaded.appended.as_ref().map_or(&[][..], |to| &to.columns);
+        let mut values = Vec::new();
         file.read(progress, &mut |row| {
-            if row.fits {
-                let line = has_lines.then_some(Value::Integer(row.line));
-                let values = loaded
-                    .stored
-                    .iter()
-                    .map(|at| columns[*at].value(row.cells[*at]));
-                insert.execute(params_from_iter(line.into_iter().chain(values)))?;
+            if !row.fits {
+                return misfits.add_length(row);
             }
+
+            values.clear();
+            values.extend(has_lines.then_some(Value::Integer(row.line)));
+            for (stored, at) in loaded.stored.iter().enumerate() {
+                let cell = row.cells[*at];
+                match columns[*at].value(cell) {
+                    Ok(value) => values.push(value),
+                    // Only the columns of an existing table refuse a value.
+                    Err(reason) => {
+                        return misfits.add_value(row, &describe(&targets[stored], cell, reason));
+                    }
+                }
+            }
+            insert.execute(params_from_iter(&values))?;
             Ok(())
         })?;
         Ok(format!("SELECT {} FROM {table}", names.join(", ")))
@@ -164,10 +189,17 @@ impl Loader<'_> {
         &self,
         file: &impl RowFile,
         loaded: &LoadedTable,
+        columns: &[Column],
         select: &str,
+        left_out: &[i64],
         progress: &mut Progress,
     ) -> Result<()> {
-        let changes = verify::changes(file, self.database, select, &loaded.stored, progress)?;
+        let stored: Vec<_> = loaded
+            .stored
+            .iter()
+            .map(|at| (*at, &columns[*at]))
+            .collect();
+        let changes = verify::changes(file, self.database, select, &stored, left_out, progress)?;
         for (at, changes) in loaded.stored.iter().zip(changes) {
             let Some(changes) = changes else { continue };
             let (name, count) = (&loaded.names[*at], counted(changes.count, "value"));
@@ -186,6 +218,16 @@ impl Loader<'_> {
         }
         Ok(())
     }
+}
+
+/// Says which value does not fit which column.
+fn describe(target: &TargetColumn, cell: Cell<'_>, reason: Reason) -> String {
+    let TargetColumn {
+        name, type_name, ..
+    } = target;
+    let text = cell.text().unwrap_or_default();
+    let start: String = text.chars().take(QUOTED_CHARS).collect();
+    format!("column {name} ({type_name}): {start:?} {reason}")
 }
 
 /// Names for all columns, each once.

@@ -3,13 +3,21 @@
 use dqlite_client::blocking::Transaction;
 
 use crate::cli::failure::{Failure, Result};
-use crate::format::quoted_text;
+use crate::column::ColumnType;
+use crate::column::declared::{self, Declared};
+use crate::file::schema::quoted;
+
+/// The rows of a table that are asked what a `char(32)` column holds.
+const SAMPLED_ROWS: usize = 1000;
 
 /// A column of an existing table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TargetColumn {
     pub(crate) name: String,
+    /// The type as it is declared.
+    pub(super) type_name: String,
     pub(super) affinity: Affinity,
+    pub(super) column_type: Option<ColumnType>,
     /// True if it does not store NULL.
     pub(super) is_required: bool,
     pub(super) is_generated: bool,
@@ -55,18 +63,15 @@ impl Affinity {
 impl TargetColumn {
     /// The columns of a table of the cluster; none if it does not exist.
     pub(crate) fn all(transaction: &mut Transaction<'_>, table: &str) -> Result<Vec<Self>> {
-        let sql = format!(
-            "SELECT name, type, \"notnull\" OR pk, hidden FROM pragma_table_xinfo({}) \
-             WHERE hidden <> 1",
-            quoted_text(table)
-        );
-        let columns: Vec<(String, String, i64, i64)> = transaction.query_as(&sql, ())?;
-        let column = |(name, declared, required, hidden): (String, String, i64, i64)| Self {
-            name,
-            affinity: Affinity::of(&declared),
-            is_required: required != 0,
-            is_generated: hidden != 0,
+        let column = |declared: Declared| Self {
+            name: declared.name,
+            affinity: Affinity::of(&declared.type_name),
+            type_name: declared.type_name,
+            column_type: declared.column_type,
+            is_required: declared.is_required,
+            is_generated: declared.is_generated,
         };
+        let columns = declared::columns(transaction, table)?;
         Ok(columns.into_iter().map(column).collect())
     }
 
@@ -77,6 +82,31 @@ impl TargetColumn {
             .find(|column| column.name.eq_ignore_ascii_case(name));
         exact.or_else(|| columns.iter().find(|column| column.name.trim() == name))
     }
+}
+
+/// The `char(32)` columns that have text of another length. SQLite does not enforce the length, so
+/// a program may keep UUIDs with their hyphens there.
+pub(crate) fn with_other_text(
+    transaction: &mut Transaction<'_>,
+    table: &str,
+    columns: &[TargetColumn],
+) -> Result<Vec<String>> {
+    let mut names = Vec::new();
+    for column in columns {
+        if column.column_type.is_none_or(ColumnType::is_certain) {
+            continue;
+        }
+        let sql = format!(
+            "SELECT count(*) FROM (SELECT {} AS v FROM {} LIMIT {SAMPLED_ROWS}) \
+             WHERE length(v) <> 32",
+            quoted(&column.name),
+            quoted(table)
+        );
+        if transaction.query_scalar::<i64>(&sql, ())? > 0 {
+            names.push(column.name.clone());
+        }
+    }
+    Ok(names)
 }
 
 pub(crate) fn is_view(transaction: &mut Transaction<'_>, name: &str) -> Result<bool> {

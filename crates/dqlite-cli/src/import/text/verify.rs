@@ -1,10 +1,11 @@
 //! Compares a loaded table with its text file.
 //!
-//! The comparison does not know the chosen types, and does not use their parser of numbers. It
-//! only asks whether each stored value says what the file says.
+//! The comparison does not use the parser of numbers. It only asks whether each stored value says
+//! what the file says.
 
 use rusqlite::types::ValueRef;
 
+use super::column_types::Column;
 use super::rows::{Cell, RowFile};
 use crate::cli::failure::{Failure, Result};
 use crate::cli::progress::Progress;
@@ -18,12 +19,14 @@ pub(super) struct Changes {
     pub(super) first: String,
 }
 
-/// Compares the rows of a query, which has the `columns` of the file, with the file.
+/// Compares the rows of a query with the file. The query has the `columns` at these positions of
+/// the file, and lacks the rows that begin in the lines `left_out`.
 pub(super) fn changes(
     file: &impl RowFile,
     database: &Database,
     select: &str,
-    columns: &[usize],
+    columns: &[(usize, &Column)],
+    left_out: &[i64],
     progress: &mut Progress,
 ) -> Result<Vec<Option<Changes>>> {
     let mut changes: Vec<Option<Changes>> = columns.iter().map(|_| None).collect();
@@ -31,13 +34,13 @@ pub(super) fn changes(
     let mut rows = query.raw_query();
     let unstable = || Failure::damaged("the file has changed while it was read");
     file.read(progress, &mut |row| {
-        if !row.fits {
+        if left_out.binary_search(&row.line).is_ok() {
             return Ok(());
         }
         let stored = rows.next()?.ok_or_else(unstable)?;
-        for (at, (column, changes)) in columns.iter().zip(&mut changes).enumerate() {
-            let (cell, stored) = (row.cells[*column], stored.get_ref(at)?);
-            if !is_same(cell, stored) {
+        for (at, ((position, column), changes)) in columns.iter().zip(&mut changes).enumerate() {
+            let (cell, stored) = (row.cells[*position], stored.get_ref(at)?);
+            if !column.respells(cell) && !is_same(cell, stored) {
                 let first = || Changes {
                     count: 0,
                     first: describe(row.line, cell, stored),

@@ -1,0 +1,55 @@
+//! Reads how the columns of a table are declared.
+
+use dqlite_client::blocking::Transaction;
+
+use super::{ColumnType, Creator, Kind};
+use crate::cli::failure::Result;
+use crate::format::quoted_text;
+
+/// A column of a table or view.
+pub(crate) struct Declared {
+    pub(crate) name: String,
+    pub(crate) type_name: String,
+    pub(crate) column_type: Option<ColumnType>,
+    /// True if it does not store NULL.
+    pub(crate) is_required: bool,
+    pub(crate) is_generated: bool,
+}
+
+/// The columns that `SELECT *` returns; none if the table does not exist.
+pub(crate) fn columns(transaction: &mut Transaction<'_>, table: &str) -> Result<Vec<Declared>> {
+    let sql = "SELECT sql FROM sqlite_schema WHERE type = 'table' AND name = ? COLLATE NOCASE";
+    let statements: Vec<(String,)> = transaction.query_as(sql, (table,))?;
+    let is_view = statements.is_empty();
+    let creator = match statements.first() {
+        Some((statement,)) => Creator::of(statement),
+        None => Creator::Other,
+    };
+
+    let sql = format!(
+        "SELECT name, type, \"notnull\" OR pk, hidden FROM pragma_table_xinfo({}) \
+         WHERE hidden <> 1",
+        quoted_text(table)
+    );
+    let rows: Vec<(String, String, i64, i64)> = transaction.query_as(&sql, ())?;
+
+    let mut columns = Vec::new();
+    for (name, type_name, required, hidden) in rows {
+        let is_generated = hidden != 0;
+        let kind = match Kind::of(&type_name) {
+            // An import leaves these values out.
+            _ if is_generated => None,
+            // SQLite reports this type for each column of a view that has none.
+            Some(Kind::Blob) if is_view => None,
+            kind => kind,
+        };
+        columns.push(Declared {
+            name,
+            type_name,
+            column_type: kind.map(|kind| ColumnType { kind, creator }),
+            is_required: required != 0,
+            is_generated,
+        });
+    }
+    Ok(columns)
+}
