@@ -157,7 +157,7 @@ def test_refusal_names_line_and_column_and_imports_nothing(sql, load, url, tmp_p
     assert done.returncode == 2
     assert 'line 3, column v (DATE): "01/02/2024" may begin with the day' in done.stderr
 
-    with pytest.raises(dqlite.Error, match="line 3, column v"):
+    with pytest.raises(dqlite.DataError, match="line 3, column v"):
         transfer.import_file(tmp_path / "t.csv", url)
     command = [executable(), "shell", url, "-e", ".import t.csv t"]
     shell = subprocess.run(command, capture_output=True, text=True, cwd=tmp_path, check=False)
@@ -254,6 +254,23 @@ def test_export_returns_values_that_do_not_fit(sql, url, tmp_path, key, format):
     transfer.import_file(file, url)
     for old, new in zip(sql("SELECT * FROM old"), sql("SELECT * FROM new"), strict=True):
         assert repr(new) == repr(old)
+
+
+def test_export_of_a_query_returns_values_that_do_not_fit(sql, url, tmp_path):
+    sql(PLAIN.format("t", "INTEGER"))
+    sql("INSERT INTO t VALUES (1, 'n/a'), (2, ''), (3, 1.5)")
+    transfer.export(url, tmp_path / "t.jsonl", query="-- lost\nSELECT id + 3 AS id, v FROM t")
+    transfer.import_file(tmp_path / "t.jsonl", url)
+    assert sql("SELECT v FROM t WHERE id > 3") == [("n/a",), ("",), (1.5,)]
+
+
+def test_export_of_another_table_is_converted(sql, url, tmp_path):
+    sql(PLAIN.format("old", "DATETIME"))
+    sql(DJANGO.format("new", "DATETIME_CHAR"))
+    sql("INSERT INTO old VALUES (1, '2026-03-01 10:30:00+01:00')")
+    transfer.export(url, tmp_path / "new.csv", table="old")
+    transfer.import_file(tmp_path / "new.csv", url)
+    assert sql("SELECT v FROM new") == [("2026-03-01 09:30:00",)]
 
 
 def test_marks_are_invisible_to_other_programs(sql, url, tmp_path):

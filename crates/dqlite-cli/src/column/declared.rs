@@ -1,9 +1,11 @@
-//! Reads how the columns of a table are declared.
+//! Reads how the columns of a table or query are declared.
 
-use dqlite_client::blocking::Transaction;
+use dqlite_client::blocking::{Connection, Transaction};
+use dqlite_proto::sql;
 
 use super::{ColumnType, Creator, Kind};
 use crate::cli::failure::Result;
+use crate::file::integrity::names_missing_definition;
 use crate::format::quoted_text;
 
 /// A column of a table or view.
@@ -52,4 +54,26 @@ pub(crate) fn columns(transaction: &mut Transaction<'_>, table: &str) -> Result<
         });
     }
     Ok(columns)
+}
+
+/// The types of the columns of a query. Its rows do not have them.
+pub(crate) fn types_of_query(
+    connection: &mut Connection,
+    query: &str,
+) -> Result<Vec<Option<ColumnType>>> {
+    // The function takes no comment before the statement.
+    let start = sql::statements(query).next().map_or(0, |first| first.start);
+    // The second column makes the node notice a changed schema.
+    let ask = "SELECT declared_types(?), (SELECT 1 FROM sqlite_schema)";
+    let words: Option<String> = match connection.query_one(ask, (&query[start..],)) {
+        Ok(row) => row.get(0)?,
+        // Upstream servers lack the function.
+        Err(error) if names_missing_definition(&error.to_string()) => None,
+        Err(error) => return Err(error.into()),
+    };
+
+    let creator = Creator::Other;
+    let column_type = |word| Kind::of(word).map(|kind| ColumnType { kind, creator });
+    let words = words.unwrap_or_default();
+    Ok(words.split(' ').map(column_type).collect())
 }

@@ -20,7 +20,7 @@ use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Failure, Result};
 use crate::cli::progress::{Progress, Unit};
 use crate::cli::retry::Patience;
-use crate::column::declared;
+use crate::column::{ColumnType, declared};
 use crate::file::output;
 use crate::file::partial::{self, PartialDirectory};
 use crate::file::schema::quoted;
@@ -106,8 +106,16 @@ impl Export<'_> {
         match self.table {
             Some(table) => write_table(&mut connection, table, &mut writer, out, progress)?,
             None => {
+                let types = if self.is_constant() {
+                    Vec::new()
+                } else {
+                    declared::types_of_query(&mut connection, self.query)?
+                };
                 for row in connection.query_stream(self.query, ())? {
-                    writer.row(&Record::of(&row?), out)?;
+                    let row = row?;
+                    let mut record = Record::of(&row);
+                    record.marked = marked(&record.values, &types);
+                    writer.row(&record, out)?;
                     report(&writer, progress);
                 }
             }
@@ -130,6 +138,7 @@ fn write_table(
     let mut transaction = connection.transaction_with(Behavior::Deferred)?;
     let columns = declared::columns(&mut transaction, table)?;
     let names: Vec<String> = columns.iter().map(|column| column.name.clone()).collect();
+    let types: Vec<_> = columns.iter().map(|column| column.column_type).collect();
     let table = quoted(table);
     let bytes = |name: &String| {
         let name = quoted(name);
@@ -166,19 +175,26 @@ fn write_table(
             values[*at] = ValueRef::Text(text);
         }
 
-        let needs_mark = |at: &usize| {
-            let column_type = columns[*at].column_type;
-            column_type.is_some_and(|column_type| column_type.needs_mark(values[*at]))
-        };
         let record = Record {
             names: &names,
-            marked: (0..names.len()).filter(needs_mark).collect(),
+            marked: marked(&values, &types),
             values,
         };
         writer.row(&record, out)?;
         report(writer, progress);
     }
     Ok(())
+}
+
+/// The positions of the values that an import would convert or refuse in such columns.
+fn marked(values: &[ValueRef<'_>], types: &[Option<ColumnType>]) -> Vec<usize> {
+    let mut positions = Vec::new();
+    for (at, (value, column_type)) in values.iter().zip(types).enumerate() {
+        if column_type.is_some_and(|column_type| column_type.needs_mark(*value)) {
+            positions.push(at);
+        }
+    }
+    positions
 }
 
 fn report(writer: &RowWriter, progress: &mut Progress) {

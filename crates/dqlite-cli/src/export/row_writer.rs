@@ -250,8 +250,16 @@ pub(crate) fn needs_quotes(field: &str, has_tabs: bool) -> bool {
         let has_break = bytes.iter().any(|byte| BREAKS.contains(byte));
         return has_break || matches!(bytes.first(), None | Some(b'"'));
     }
-    // A column of bare `a;b` would be read as two.
-    is_numeral(field) || field.contains(SEPARATORS) || format::csv_needs_quotes(bytes)
+
+    // A column of bare `a;b` would be read as two. A blank between words gets no quotes: they
+    // would mark a time, and an import into another table could no longer convert it.
+    let is_special = |char: char| char.is_control() || matches!(char, '"' | '\'' | '\u{feff}');
+    let is_padded = field.trim() != field;
+    field.is_empty()
+        || is_padded
+        || is_numeral(field)
+        || field.contains(SEPARATORS)
+        || field.contains(is_special)
 }
 
 /// A marked number. Infinity is `1e999`, because `"Inf"` is a marked text.

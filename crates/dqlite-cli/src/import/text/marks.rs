@@ -18,7 +18,7 @@ use crate::export::row_writer::{needs_quotes, quoted_number};
 pub(super) struct Quoting {
     /// An export would have written some field in another way.
     is_foreign: bool,
-    /// Some field has quotes that a spreadsheet would not write.
+    /// Some value that does not fit has quotes that a spreadsheet would not write.
     has_needless_quotes: bool,
 }
 
@@ -46,7 +46,7 @@ impl Quoting {
         self.is_foreign = field.is_quoted != (is_always_quoted || is_misfit);
 
         let is_needed = field.text.contains([separator, '"', '\n', '\r']);
-        self.has_needless_quotes |= field.is_quoted && !is_needed;
+        self.has_needless_quotes |= is_misfit && field.is_quoted && !is_needed;
     }
 
     pub(super) const fn has_marks(&self) -> bool {
@@ -87,15 +87,15 @@ fn fits(cell: Cell<'_>, column: &TargetColumn) -> bool {
     }
 }
 
-/// Returns true if a text in quotes is a marked number. SQLite would not have stored it as text in
-/// a column that converts numbers.
+/// Returns true if a text in quotes stands for a number.
 fn is_number(text: &str, column: &TargetColumn) -> bool {
-    if column.column_type.is_none() || column.affinity == Affinity::Text {
-        return false;
-    }
-    match column::number(text) {
-        Value::Integer(number) => text == number.to_string(),
-        Value::Real(number) => text == quoted_number(ValueRef::Float(number)),
-        _ => false,
+    match (column.affinity, column::number(text)) {
+        _ if column.column_type.is_none() => false,
+        (Affinity::Text, _) | (_, Value::Null) => false,
+        // This column can hold the text 007, too.
+        (Affinity::Blob, Value::Integer(number)) => text == number.to_string(),
+        (Affinity::Blob, Value::Real(number)) => text == quoted_number(ValueRef::Float(number)),
+        // SQLite converts each numeral for this column, but not `Inf` and `NaN`.
+        _ => text.contains(|char: char| char.is_ascii_digit()),
     }
 }
