@@ -193,7 +193,7 @@ def test_sqlalchemy_finds_the_rows_of_postgresql(load, server, database, dialect
         "paid": (sa.Boolean, "f", False),
         "day": (sa.Date, "2026-03-01", dt.date(2026, 3, 1)),
         "clock": (sa.Time, "09:30:00", dt.time(9, 30)),
-        "local": (sa.DateTime, "2026-03-01 09:30:00", dt.datetime(2026, 3, 1, 9, 30)),  # noqa: DTZ001
+        "local": (sa.DateTime, "2026-03-01 09:30:00", dt.datetime(2026, 3, 1, 9, 30)),
         "at": (
             sa.DateTime(timezone=True),
             "2026-03-01 09:30:00+00",
