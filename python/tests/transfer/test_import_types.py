@@ -20,8 +20,9 @@ from dqlite._node.diagnostics import executable
 
 TOKEN = "6f1c2a9e-0b7d-4c55-9a31-2d8e4f6a7b10"
 DIGITS = TOKEN.replace("-", "")
-# The layouts in which Django and a person write the statement.
+# The layouts in which Django, peewee and a person write the statement.
 DJANGO = 'CREATE TABLE "{}" ("id" integer NOT NULL PRIMARY KEY AUTOINCREMENT, "v" {} NULL)'
+PEEWEE = 'CREATE TABLE "{}" ("id" INTEGER NOT NULL PRIMARY KEY, "v" {})'
 PLAIN = "CREATE TABLE {} (id INTEGER PRIMARY KEY, v {})"
 
 
@@ -76,8 +77,8 @@ COLUMNS = {
     "decimal of Django": (
         DJANGO,
         "decimal",
-        {"1.250": 1.25, "1234567890123.45": 1234567890123.45},
-        ["NaN", "Infinity", "1234567890123.4375", "0.12345678901234567891"],
+        {"1.250": 1.25, "1234567890123.45": 1234567890123.45, str(10**18): 10**18},
+        ["NaN", "Infinity", "1234567890123.4375", "0.12345678901234567891", "1234567890123456"],
     ),
     "blob": (PLAIN, "BLOB", {r"\x00ff": b"\0\xff", r"\x": b"", "0a": b"\n"}, ["word", TOKEN]),
     "date": (
@@ -102,6 +103,7 @@ COLUMNS = {
         {
             "2026-03-01T09:30:00.5Z": "2026-03-01T09:30:00.5Z",
             "2026-03-01 09:30:00+05:30": "2026-03-01 09:30:00+05:30",
+            "2026-03-01 09:30:00.120 +00:00": "2026-03-01 09:30:00.120 +00:00",
             "2026-03-01 09:30:00.12-03": "2026-03-01 09:30:00.120000-03:00",
             "1890-01-01 05:21:10+05:21:10": "1890-01-01 00:00:00+00:00",
             "3/13/2026 1:05 PM": "2026-03-13 13:05:00",
@@ -124,6 +126,13 @@ COLUMNS = {
         | {"2026-03-01 00:00:00.12+01": "2026-02-28 23:00:00.120000"},
         ["1700000000", "2026-03-01 09:30:00.1234567", "0001-01-01 00:00:00+01"],
     ),
+    "datetime of peewee": (
+        PEEWEE,
+        "DATETIME",
+        {"2026-03-01 09:30:00+05:30": "2026-03-01 09:30:00+05:30"},
+        [],
+    ),
+    "time": (PLAIN, "TIME", {"09:30:00+02:00": "09:30:00+02:00"}, ["09:30:00+99:00", "9:30 CET"]),
     "time of Django": (
         DJANGO,
         "time",
@@ -133,6 +142,7 @@ COLUMNS = {
     "UUID of Django": (DJANGO, "char(32)", {TOKEN: DIGITS, TOKEN.upper(): DIGITS}, ["word"]),
     "char(32) of UUIDs": (PLAIN, "CHAR(32)", {TOKEN: DIGITS, DIGITS.upper(): DIGITS.upper()}, []),
     "char(32) of text": (PLAIN, "CHAR(32)", {TOKEN: TOKEN, "word": "word"}, []),
+    "char(32) of peewee": (PEEWEE, "CHAR(32)", {"word": "word"}, []),
     "varchar": (DJANGO, "varchar(32)", {TOKEN: TOKEN, "t": "t", r"\N": r"\N"}, []),
     "uuid": (PLAIN, "UUID", {TOKEN: TOKEN}, ["word", "1" * 32]),
 }
@@ -231,6 +241,7 @@ ODD = [
     *("t", "maybe", "", " ", r"\N", "01/02/2024", "2024-01-02T03:04:05+02:00", "2024-01-02 03:04"),
     *(TOKEN, "a,b", 'a"', "a\tb\nc", "=1", "'=1", "Inf", "-inf", "NaN", "1,5", "9:30", None),
     *(0, 1, 2, -1, 1.125, 0.1 + 0.2, 1e20, math.inf, -math.inf, 20240102, 1_700_000_000),
+    2**62,
 ]
 TYPES = [
     *("BOOL", "BOOLEAN", "integer", "real", "decimal", "BLOB", "DATE", "DATE_CHAR", "time"),
@@ -262,6 +273,28 @@ def test_export_of_a_query_returns_values_that_do_not_fit(sql, url, tmp_path):
     transfer.export(url, tmp_path / "t.jsonl", query="-- lost\nSELECT id + 3 AS id, v FROM t")
     transfer.import_file(tmp_path / "t.jsonl", url)
     assert sql("SELECT v FROM t WHERE id > 3") == [("n/a",), ("",), (1.5,)]
+
+
+@pytest.mark.parametrize("format", ["csv", "tsv"])
+def test_export_returns_json_text_of_a_blob_column(sql, url, tmp_path, format):
+    sql(PLAIN.format("t", "BLOB"))
+    rows = [(1, '{"a": 1}'), (2, b"\0\xff")]
+    sql("INSERT INTO t VALUES (?, ?), (?, ?)", *rows[0], *rows[1])
+    transfer.export(url, tmp_path / f"t.{format}", table="t")
+    sql("DELETE FROM t")
+    transfer.import_file(tmp_path / f"t.{format}", url)
+    assert sql("SELECT * FROM t") == rows
+
+
+@pytest.mark.parametrize("create", [DJANGO, PLAIN], ids=["Django", "other"])
+@pytest.mark.parametrize("format", ["csv", "jsonl"])
+def test_export_of_a_query_returns_a_sum_of_decimals(sql, url, tmp_path, create, format):
+    sql(create.format("t", "decimal"))
+    sql("INSERT INTO t VALUES (1, 0.1 + 0.2), (2, 'n/a')")
+    transfer.export(url, tmp_path / f"t.{format}", query="SELECT * FROM t")
+    sql("DELETE FROM t")
+    transfer.import_file(tmp_path / f"t.{format}", url)
+    assert sql("SELECT v FROM t") == [(0.1 + 0.2,), ("n/a",)]
 
 
 def test_export_of_another_table_is_converted(sql, url, tmp_path):

@@ -45,6 +45,7 @@ pub(crate) fn columns(transaction: &mut Transaction<'_>, table: &str) -> Result<
             Some(Kind::Blob) if is_view => None,
             kind => kind,
         };
+        let creator = creator.of_column(&type_name);
         columns.push(Declared {
             name,
             type_name,
@@ -72,8 +73,7 @@ pub(crate) fn types_of_query(
         Err(error) => return Err(error.into()),
     };
 
-    let creator = Creator::Other;
-    let column_type = |word| Kind::of(word).map(|kind| ColumnType { kind, creator });
+    let column_type = |word| Kind::of(word).map(ColumnType::of_query);
     let words = words.unwrap_or_default();
     Ok(words.split(' ').map(column_type).collect())
 }

@@ -7,6 +7,7 @@
 pub(crate) mod declared;
 mod times;
 
+use std::fmt::LowerExp;
 use std::ops::Range;
 
 use dqlite_proto::ValueRef;
@@ -15,8 +16,18 @@ use rusqlite::types::Value;
 /// Seconds or milliseconds since 1970. A smaller number may be a day of a spreadsheet or a Julian
 /// day, and a larger one `20240102030405`.
 const UNIX_TIMES: Range<f64> = 1e8..1e13;
-/// Django reads this many digits of a decimal that SQLite has stored as a float.
+/// Django reads this many digits of a decimal, also of one that SQLite has stored as an integer.
 const DJANGO_DIGITS: usize = 15;
+/// How Django declares the columns whose values it spells in a way of its own.
+const DJANGO_TYPES: [&str; 7] = [
+    "date",
+    "DATE_CHAR",
+    "datetime",
+    "DATETIME_CHAR",
+    "time",
+    "decimal",
+    "char(32)",
+];
 
 /// Why a value does not fit, and what to do. It continues a sentence about the value.
 pub(crate) type Reason = &'static str;
@@ -74,6 +85,14 @@ impl Creator {
             Self::Other
         }
     }
+
+    /// peewee has the layout of Django, but it writes `DATETIME` and keeps the offset there.
+    fn of_column(self, declared: &str) -> Self {
+        if self == Self::Django && !DJANGO_TYPES.contains(&declared) {
+            return Self::Other;
+        }
+        self
+    }
 }
 
 impl Kind {
@@ -107,6 +126,16 @@ impl Kind {
 }
 
 impl ColumnType {
+    /// The type of a column of a query, whose table is not known. A decimal is taken for Django's,
+    /// or the import into such a table would refuse the 0.30000000000000004 that it has held.
+    pub(crate) const fn of_query(kind: Kind) -> Self {
+        let creator = match kind {
+            Kind::Decimal => Creator::Django,
+            _ => Creator::Other,
+        };
+        Self { kind, creator }
+    }
+
     /// The value of a text, in the spelling of this column. Numbers and blobs have the notation of
     /// their file, so the caller reads those; a text that remains does not fit.
     pub(crate) fn convert(self, text: &str) -> Result<Value, Reason> {
@@ -143,11 +172,17 @@ impl ColumnType {
             Kind::Integer if number.fract() != 0.0 => Err("is no whole number"),
             // Beyond this, a float stands for several whole numbers.
             Kind::Integer if number.abs() > 2f64.powi(53) => Err(TOO_MANY_DIGITS),
-            Kind::Decimal if self.creator == Creator::Django && digits(number) > DJANGO_DIGITS => {
-                Err(TOO_MANY_DIGITS)
-            }
-            _ => Ok(()),
+            _ => self.check_digits(number),
         }
+    }
+
+    /// Refuses a number that the program of this column would read rounded.
+    pub(crate) fn check_digits(self, number: impl LowerExp) -> Result<(), Reason> {
+        let is_rounded = self.kind == Kind::Decimal && self.creator == Creator::Django;
+        if is_rounded && digits(number) > DJANGO_DIGITS {
+            return Err(TOO_MANY_DIGITS);
+        }
+        Ok(())
     }
 
     /// Returns true if an import may convert or refuse this stored value.
@@ -165,7 +200,9 @@ impl ColumnType {
                 return self.check_real(number).is_err();
             }
             ValueRef::Float(number) => (number.to_string(), Value::Real(number)),
-            _ if self.kind.is_number() => return false,
+            ValueRef::Integer(number) if self.kind.is_number() => {
+                return self.check_digits(number).is_err();
+            }
             ValueRef::Integer(number) | ValueRef::UnixTime(number) => {
                 (number.to_string(), Value::Integer(number))
             }
@@ -236,8 +273,8 @@ pub(crate) fn number(text: &str) -> Value {
     }
 }
 
-/// The number of the significant digits of a float.
-fn digits(number: f64) -> usize {
+/// Counts the significant digits.
+fn digits(number: impl LowerExp) -> usize {
     let scientific = format!("{number:e}");
     let mantissa = scientific.bytes().take_while(|byte| *byte != b'e');
     mantissa.filter(u8::is_ascii_digit).count()

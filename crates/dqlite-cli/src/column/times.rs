@@ -54,11 +54,14 @@ pub(super) fn date(text: &str) -> Result<String, Reason> {
 
 /// The text for a column of times of day.
 pub(super) fn time(text: &str, creator: Creator) -> Result<String, Reason> {
-    let Some((time, "")) = read_time(text) else {
-        return Err(NO_TIME);
-    };
-    if creator == Creator::Other && is_sqlite_time(&shape(text)) {
+    let (time, zone) = read_time(text).ok_or(NO_TIME)?;
+    let is_valid = zone.is_empty() || read_offset(zone.trim_start()).is_some();
+    if creator == Creator::Other && is_valid && is_sqlite_time(&shape(text)) {
         return Ok(text.to_owned());
+    }
+
+    if !zone.is_empty() {
+        return Err(NO_TIME);
     }
     spell_time(time, creator)
 }
@@ -200,14 +203,17 @@ fn is_sqlite_date_time(shape: &str) -> bool {
     let Some(clock) = rest.strip_prefix([' ', 'T']) else {
         return rest.is_empty();
     };
-    let mut zones = ["Z", "+00:00", "-00:00"].iter();
-    let time = zones.find_map(|zone| clock.strip_suffix(zone));
-    is_sqlite_time(time.unwrap_or(clock))
+    is_sqlite_time(clock)
 }
 
+/// A blank may precede the offset. Sequelize stores `09:30:00.000 +00:00`.
 fn is_sqlite_time(shape: &str) -> bool {
-    match shape.strip_prefix("00:00:00.0") {
+    let mut zones = ["Z", "+00:00", "-00:00"].iter();
+    let without_zone = zones.find_map(|zone| shape.strip_suffix(zone));
+    let time = without_zone.unwrap_or(shape).trim_end();
+
+    match time.strip_prefix("00:00:00.0") {
         Some(decimals) => decimals.bytes().all(|byte| byte == b'0'),
-        None => matches!(shape, "00:00" | "00:00:00"),
+        None => matches!(time, "00:00" | "00:00:00"),
     }
 }

@@ -10,7 +10,7 @@ use rusqlite::types::Value;
 use super::records::Field;
 use super::rows::Cell;
 use super::target::{Affinity, TargetColumn};
-use crate::column::{self, Kind};
+use crate::column::{self, ColumnType, Kind};
 use crate::export::row_writer::{needs_quotes, quoted_number};
 
 /// What the fields of a file have shown so far.
@@ -43,9 +43,17 @@ impl Quoting {
         };
         let is_always_quoted = !is_number && needs_quotes(&field.text, separator == '\t');
         let is_misfit = column.is_some_and(|column| !fits(cell, column));
-        self.is_foreign = field.is_quoted != (is_always_quoted || is_misfit);
+        let column_type = column.and_then(|column| column.column_type);
+        let kind = column_type.map(|column_type| column_type.kind);
+        self.is_foreign = if field.is_quoted {
+            !(is_always_quoted || is_misfit || is_marked_by_query(text, kind))
+        } else {
+            is_always_quoted || is_misfit
+        };
 
-        let is_needed = field.text.contains([separator, '"', '\n', '\r']);
+        // A spreadsheet needs quotes for the number `1,234`, but for no blob.
+        let is_needed =
+            kind != Some(Kind::Blob) && field.text.contains([separator, '"', '\n', '\r']);
         self.has_needless_quotes |= is_misfit && field.is_quoted && !is_needed;
     }
 
@@ -83,6 +91,18 @@ fn fits(cell: Cell<'_>, column: &TargetColumn) -> bool {
     match column::number(text) {
         Value::Integer(number) => !column_type.needs_mark(ValueRef::Integer(number)),
         Value::Real(number) => !column_type.needs_mark(ValueRef::Float(number)),
+        _ => false,
+    }
+}
+
+/// The export of a query marks a long decimal, whichever program has created its table.
+fn is_marked_by_query(text: &str, kind: Option<Kind>) -> bool {
+    let Some(column_type) = kind.map(ColumnType::of_query) else {
+        return false;
+    };
+    match column::number(text) {
+        Value::Integer(number) => column_type.check_digits(number).is_err(),
+        Value::Real(number) => column_type.check_digits(number).is_err(),
         _ => false,
     }
 }

@@ -48,7 +48,7 @@ fn number(column: ColumnType, decimal: Decimal, cell: Cell<'_>) -> Result<Value,
     };
 
     match number {
-        Number::Integer(number) => Ok(Value::Integer(number)),
+        Number::Integer(number) => column.check_digits(number).map(|()| Value::Integer(number)),
         Number::Real(number) => column.check_real(number).map(|()| Value::Real(number)),
     }
 }
