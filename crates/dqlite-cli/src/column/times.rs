@@ -150,7 +150,7 @@ fn read_time(text: &str) -> Option<(Time, &str)> {
     })
 }
 
-/// Other names are ambiguous: IST is in India, Ireland and Israel.
+/// Other names are ambiguous: CST is in Chicago, China and Cuba.
 fn read_offset(text: &str) -> Option<Offset> {
     if matches!(text, "Z" | "UTC" | "GMT") {
         return Some(Offset::UTC);
