@@ -149,7 +149,7 @@ COLUMNS = {
 
 
 @pytest.mark.parametrize(("create", "declared", "fitting", "bad"), COLUMNS.values(), ids=COLUMNS)
-def test_value_is_converted_or_left_out(sql, load, tmp_path, create, declared, fitting, bad):  # noqa: PLR0917
+def test_converts_or_skips(sql, load, tmp_path, create, declared, fitting, bad):  # noqa: PLR0917
     sql(create.format("t", declared))
     done = load("t.csv", numbered([*fitting, *bad]), "--on-bad-row=skip", "--rejects=bad.csv")
     assert done.returncode == 0, done.stderr
