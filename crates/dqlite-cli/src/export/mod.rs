@@ -20,10 +20,11 @@ use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Failure, Result};
 use crate::cli::progress::{Progress, Unit};
 use crate::cli::retry::Patience;
+use crate::column::{ColumnType, declared};
 use crate::file::output;
 use crate::file::partial::{self, PartialDirectory};
 use crate::file::schema::quoted;
-use crate::format::{Record, quoted_text};
+use crate::format::Record;
 
 const REPORTED_ROWS: u64 = 1024;
 
@@ -105,8 +106,16 @@ impl Export<'_> {
         match self.table {
             Some(table) => write_table(&mut connection, table, &mut writer, out, progress)?,
             None => {
+                let types = if self.is_constant() {
+                    Vec::new()
+                } else {
+                    declared::types_of_query(&mut connection, self.query)?
+                };
                 for row in connection.query_stream(self.query, ())? {
-                    writer.row(&Record::of(&row?), out)?;
+                    let row = row?;
+                    let mut record = Record::of(&row);
+                    record.marked = marked(&record.values, &types);
+                    writer.row(&record, out)?;
                     report(&writer, progress);
                 }
             }
@@ -127,10 +136,9 @@ fn write_table(
     progress: &mut Progress,
 ) -> Result<()> {
     let mut transaction = connection.transaction_with(Behavior::Deferred)?;
-    let literal = quoted_text(table);
-    let sql = format!("SELECT name FROM pragma_table_xinfo({literal}) WHERE hidden <> 1");
-    let names: Vec<(String,)> = transaction.query_as(&sql, ())?;
-    let names: Vec<String> = names.into_iter().map(|(name,)| name).collect();
+    let columns = declared::columns(&mut transaction, table)?;
+    let names: Vec<String> = columns.iter().map(|column| column.name.clone()).collect();
+    let types: Vec<_> = columns.iter().map(|column| column.column_type).collect();
     let table = quoted(table);
     let bytes = |name: &String| {
         let name = quoted(name);
@@ -166,16 +174,27 @@ fn write_table(
         for (at, text) in &whole_texts {
             values[*at] = ValueRef::Text(text);
         }
-        writer.row(
-            &Record {
-                names: &names,
-                values,
-            },
-            out,
-        )?;
+
+        let record = Record {
+            names: &names,
+            marked: marked(&values, &types),
+            values,
+        };
+        writer.row(&record, out)?;
         report(writer, progress);
     }
     Ok(())
+}
+
+/// The positions of the values that an import would convert or refuse in such columns.
+fn marked(values: &[ValueRef<'_>], types: &[Option<ColumnType>]) -> Vec<usize> {
+    let mut positions = Vec::new();
+    for (at, (value, column_type)) in values.iter().zip(types).enumerate() {
+        if column_type.is_some_and(|column_type| column_type.needs_mark(*value)) {
+            positions.push(at);
+        }
+    }
+    positions
 }
 
 fn report(writer: &RowWriter, progress: &mut Progress) {
