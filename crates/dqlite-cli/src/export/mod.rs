@@ -103,21 +103,20 @@ impl Export<'_> {
         };
         progress.begin("exporting", Unit::Rows, 0);
         let mut writer = RowWriter::new(self.format, self.keeps_formulas);
-        match self.table {
-            Some(table) => write_table(&mut connection, table, &mut writer, out, progress)?,
-            None => {
-                let types = if self.is_constant() {
-                    Vec::new()
-                } else {
-                    declared::types_of_query(&mut connection, self.query)?
-                };
-                for row in connection.query_stream(self.query, ())? {
-                    let row = row?;
-                    let mut record = Record::of(&row);
-                    record.marked = marked(&record.values, &types);
-                    writer.row(&record, out)?;
-                    report(&writer, progress);
-                }
+        if let Some(table) = self.table {
+            write_table(&mut connection, table, &mut writer, out, progress)?;
+        } else {
+            let types = if self.is_constant() {
+                Vec::new()
+            } else {
+                declared::types_of_query(&mut connection, self.query)?
+            };
+            for row in connection.query_stream(self.query, ())? {
+                let row = row?;
+                let mut record = Record::of(&row);
+                record.marked = marked(&record.values, &types);
+                writer.row(&record, out)?;
+                report(&writer, progress);
             }
         }
         let exported = writer.end(out)?;
