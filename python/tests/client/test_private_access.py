@@ -14,6 +14,7 @@ PACKAGE = Path(__file__).parents[2] / "dqlite"
 
 OURS = {
     *("_core", "_check_open", "_implicit", "_open_session", "_value_of"),  # of our connections
+    *("_declared_types_of", "_reset"),  # of our cursors
     *("_migrations", "_modes"),  # of our Django backend
     *("_fields", "_replace"),  # documented for named tuples
     "_meta",  # documented for models
