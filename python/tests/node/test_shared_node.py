@@ -146,7 +146,13 @@ def test_lingering_node_ends_with_its_directory(worker, until):
     node = worker(shared_linger=3600)
     pid = node.pid
     node.stop()
-    shutil.rmtree(node.data_dir)
+
+    # The node still runs. It may create a file, such as its reserve, during a removal.
+    def is_removed():
+        shutil.rmtree(node.data_dir, ignore_errors=True)
+        return not Path(node.data_dir).exists()
+
+    until(is_removed)
     until(lambda: not Path(f"/proc/{pid}").exists())
 
 
