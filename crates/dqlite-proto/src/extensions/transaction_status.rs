@@ -43,6 +43,8 @@ pub enum WriteLock {
     AtCommit = 3,
     /// The transaction holds the lock.
     Held = 4,
+    /// The transaction locks rows. It takes the lock for each write, and for its commit.
+    ForEachWrite = 5,
 }
 
 /// What a node reports at the end of a reply.
@@ -87,6 +89,7 @@ impl WriteLock {
             2 => Some(Self::NotNeeded),
             3 => Some(Self::AtCommit),
             4 => Some(Self::Held),
+            5 => Some(Self::ForEachWrite),
             _ => None,
         }
     }

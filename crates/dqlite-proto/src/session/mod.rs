@@ -358,7 +358,7 @@ impl Session {
             // A write to a temporary table needs no lock.
             WriteLock::AtFirstWrite => kind.counts_rows() && !self.attachment.has_other_schemas,
             WriteLock::AtCommit if kind == StatementKind::Commit => true,
-            WriteLock::NotNeeded | WriteLock::AtCommit => false,
+            WriteLock::NotNeeded | WriteLock::AtCommit | WriteLock::ForEachWrite => false,
         }
     }
 

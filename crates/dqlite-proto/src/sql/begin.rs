@@ -12,6 +12,12 @@ pub const BEGIN_CONCURRENT: &str = "BEGIN IMMEDIATE TRANSACTION dqlite_concurren
 /// Upstream and version 0.4.0 begin an immediate transaction.
 pub const BEGIN_YIELDING: &str = "BEGIN IMMEDIATE TRANSACTION dqlite_yielding";
 
+/// Begins a transaction at the level READ COMMITTED. It locks the rows that it writes, and has the
+/// write lock only while one of its statements writes.
+///
+/// Upstream and version 0.4.0 begin an immediate transaction.
+pub const BEGIN_READ_COMMITTED: &str = "BEGIN IMMEDIATE TRANSACTION dqlite_rows";
+
 /// Makes the open transaction take the write lock as its first write would, and does nothing else.
 /// Version 0.4.0 obeys it only in a concurrent transaction.
 pub const TAKE_WRITE_LOCK: &str = "PRAGMA dqlite_write_lock";
@@ -41,8 +47,17 @@ pub fn is_begin_concurrent(text: &str) -> bool {
 
 /// Returns true if the text is [`BEGIN_YIELDING`]. A hook of an ORM may have added a comment.
 pub fn is_begin_yielding(text: &str) -> bool {
+    has_words_of(text, BEGIN_YIELDING)
+}
+
+/// Returns true if the text is [`BEGIN_READ_COMMITTED`], apart from comments.
+pub fn is_begin_read_committed(text: &str) -> bool {
+    has_words_of(text, BEGIN_READ_COMMITTED)
+}
+
+fn has_words_of(text: &str, statement: &str) -> bool {
     let mut words = words(text);
-    let mut expected = BEGIN_YIELDING.split(' ');
+    let mut expected = statement.split(' ');
     expected.all(|word| words.next().is_some_and(|it| it.is(word))) && words.next().is_none()
 }
 

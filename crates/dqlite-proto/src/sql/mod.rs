@@ -4,6 +4,7 @@
 //! finds writes that return rows. Whether a text is valid is decided by the server.
 
 mod begin;
+pub mod locking;
 mod parameters;
 mod pragmas;
 mod token;
@@ -14,7 +15,8 @@ use std::str;
 use crate::outcome::Effect;
 
 pub use begin::{
-    BEGIN_CONCURRENT, BEGIN_YIELDING, TAKE_WRITE_LOCK, is_begin_concurrent, is_begin_yielding,
+    BEGIN_CONCURRENT, BEGIN_READ_COMMITTED, BEGIN_YIELDING, TAKE_WRITE_LOCK, is_begin_concurrent,
+    is_begin_read_committed, is_begin_yielding,
 };
 pub use parameters::{MixedParameters, Parameters, PositionalValues, ordinal};
 pub use pragmas::{PragmaEffect, pragma_substitute};
