@@ -32,7 +32,7 @@
 //! | `state` | immutable states, and how they differ |
 //! | `format` | the bytes of entries and of snapshots |
 //! | `concurrent` | the rowids and inputs that a concurrent transaction keeps |
-//! | `commit` | the write lock, the tip, and the commit groups on their way to raft |
+//! | `commit` | the write lock, row locks, the tip, and the commit groups on their way to raft |
 //! | `doubt` | the entries that a follower has received and not applied, and their previews |
 //! | `store` | all databases, as raft's state machine |
 //! | `checkpoint` | writing, loading, fetching and repairing checkpoints |
@@ -48,7 +48,8 @@
 //! 2. The write lock of a database. It is a queue, and each wait for it has a timeout.
 //! 3. The announced entries of the store, and then its catalog.
 //! 4. The versions of one database.
-//! 5. The mutex of the write lock's queue, and then that of its rowids.
+//! 5. The mutex of the write lock's queue, and then that of its rowids. That of its row locks is
+//!    held alone.
 //!
 //! Raft's thread takes neither 1 nor 2, and nobody waits or reads the disk under the others.
 //! The page file has its own order: the sweep's lock, the writer's lock, and the list of trees.
@@ -69,6 +70,7 @@ mod sqlite;
 mod state;
 mod store;
 mod sync;
+mod value;
 mod whole;
 
 pub use rusqlite;
@@ -81,11 +83,16 @@ pub use crate::checkpoint::repair::{CheckPosition, Damage, MAX_MISSES, Repair};
 pub use crate::commit::database::Watch;
 pub use crate::commit::progress::{Progress, ProgressProbe};
 pub use crate::commit::receipts::{Lookup, Receipts};
+pub use crate::commit::row_locks::{
+    ChangedRow, Counted, LockMark, LockMode, LockOwner, Obstacle, ObstacleKind, RowLock,
+};
 pub use crate::commit::summary::Subscription;
 pub use crate::commit::transaction::MAX_TRANSACTION_BYTES;
+pub use crate::commit::whole_lock::Turn;
 pub use crate::commit::write_lock::LockProbe;
 pub use crate::concurrent::inputs::Inputs;
 pub use crate::connection::Connection;
+pub use crate::connection::row_locks::RowLocks;
 pub use crate::connection::rowid_supply::{
     ConcurrentRegistration, NewRows, ROWID_FUNCTION, ReservedRowids, RowidSupply, WriterReservation,
 };
@@ -119,7 +126,7 @@ pub use crate::sqlite::vfs::crash::report_crashes;
 pub use crate::sqlite::vfs::drop_watch::Cascade;
 pub use crate::sqlite::vfs::extensions::{extension_names, load_extensions};
 #[cfg(target_os = "linux")]
-pub use crate::sqlite::vfs::preupdate::{Preupdate, PreupdateHook, RowImage};
+pub use crate::sqlite::vfs::preupdate::{HookUser, Preupdate, PreupdateHook, RowImage};
 pub use crate::sqlite::view::pending::PendingCommit;
 pub use crate::sqlite::view::preemptible_lock::LockOutcome;
 pub use crate::state::State;
@@ -128,6 +135,7 @@ pub use crate::store::{
     Access, Expansion, INTERNAL_DATABASE, PragmaKind, PragmaRule, Settings, Statistics, Store,
     is_draft,
 };
+pub use crate::value::StoredValue;
 pub use crate::whole::exclusive::{IfExists, PendingDrop, TargetDatabase, Transfer};
 pub use crate::whole::rewrite::Rewrite;
 pub use crate::whole::upload::{LockedUpload, Upload};

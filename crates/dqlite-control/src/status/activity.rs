@@ -16,6 +16,9 @@ pub struct Traffic {
     pub guard: BTreeMap<String, u64>,
     /// Answers about writes whose reply was lost with an earlier leader.
     pub answers: BTreeMap<String, u64>,
+    /// How often a writer beside row locks has made all others wait, by reason.
+    #[serde(default)]
+    pub whole_locks: BTreeMap<String, u64>,
 }
 
 /// The connections of clients.

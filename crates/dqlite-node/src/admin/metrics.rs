@@ -35,6 +35,9 @@ dqlite_http_streams | gauge | /http/streams | HTTP streams that wait for their n
 dqlite_http_unknown_outcomes_total | counter | /http/unknown_outcomes | Writes without an outcome.
 dqlite_conflicts_total | counter | /totals/conflicts | Concurrent transactions with a conflict.
 dqlite_early_locks_total | counter | /totals/early_locks | Those that took the lock before COMMIT.
+dqlite_deadlocks_total | counter | /totals/deadlocks | Transactions that a deadlock has ended.
+dqlite_replayed_rows_total | counter | /totals/replayed_rows | Locked rows that were written again.
+dqlite_failed_replays_total | counter | /totals/failed_replays | Failures to write them again.
 dqlite_cpu_wait_seconds_total | counter | /totals/slot_wait_us | Waits of queries for their turn.
 dqlite_fresh_waits_total | counter | /reads/waits | Waits of fresh reads for the leader or a commit.
 dqlite_fresh_wait_seconds_total | counter | /reads/wait_us | Time of these waits.
@@ -82,7 +85,7 @@ dqlite_queue_oldest_due_seconds | oldest_due_s | For how long the oldest due job
 dqlite_queue_last_dead_timestamp_seconds | last_dead_s | When a job last failed for good.";
 
 /// Counters with one label: name, place of an object or its fields, label, description.
-const COUNTED: [(&str, &str, &[&str], &str, &str); 6] = [
+const COUNTED: [(&str, &str, &[&str], &str, &str); 7] = [
     (
         "dqlite_reads_total",
         "/reads",
@@ -110,6 +113,13 @@ const COUNTED: [(&str, &str, &[&str], &str, &str); 6] = [
         &[],
         "answer",
         "Answers about writes whose reply was lost with an earlier leader.",
+    ),
+    (
+        "dqlite_whole_locks_total",
+        "/whole_locks",
+        &[],
+        "reason",
+        "Writers beside row locks that have made all others wait.",
     ),
     (
         "dqlite_guard_refusals_total",

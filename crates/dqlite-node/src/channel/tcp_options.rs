@@ -102,12 +102,16 @@ impl State {
         }
 
         let lock = self.lock.as_ref();
-        self.set_probing(match lock.and_then(LockProbe::position) {
-            None => Probing::Usual,
+        let waits = |it: &LockProbe| it.position() > Some(0) || it.waits_for().is_some();
+        let probing = if lock.is_some_and(waits) || blocks_writers(lock) {
+            Probing::Urgent
+        } else if lock.is_some_and(LockProbe::holds_any_lock) {
             // The timeout counts from the last answer, which must be recent when a writer comes.
-            Some(0) if !blocks_writers(lock) => Probing::Frequent,
-            Some(_) => Probing::Urgent,
-        });
+            Probing::Frequent
+        } else {
+            Probing::Usual
+        };
+        self.set_probing(probing);
     }
 
     /// Call this when the connection has failed with this error, before the lock is freed. A waiter

@@ -202,6 +202,7 @@ pub(crate) fn traffic(counters: &Counters, clients: u64, replica: &Replica) -> T
         totals: by_name(totals.chain(drains)),
         guard: by_name(counters.refusals()),
         answers: by_name(counters.answers()),
+        whole_locks: by_name(counters.row_locks.whole_locks()),
     }
 }
 

@@ -59,12 +59,15 @@ impl<'a> Batch<'a> {
         statements: &mut Statements<'c>,
     ) -> Result<Response, Failure> {
         let last_insert_id = executor.connection.sqlite().last_insert_rowid();
-        let failure = match self.run_transaction(executor, statements) {
+        let mut rolled_back = Ok(());
+        let ran = executor.in_one_turn(|| {
+            let ran = self.run_transaction(executor, statements);
+            ran.inspect_err(|_| rolled_back = executor.abandon_transaction())
+        });
+        let failure = match ran {
             Ok(reply) => return Ok(reply),
             Err(failure) => failure,
         };
-
-        let rolled_back = executor.abandon_transaction();
 
         // A second attempt would wait as long again, or could repeat a commit.
         let is_final = [

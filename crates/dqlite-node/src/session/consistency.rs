@@ -226,10 +226,10 @@ impl Needs {
 /// answers only while it has its lease, during which a majority votes for no other node.
 fn confirm_leader(replica: &Replica, connection: &Connection) -> Result<(), Failure> {
     // A transaction keeps the state that it has begun with, and the lease held at that time. So a
-    // reader even finishes on a former leader.
+    // reader even finishes on a former leader. At READ COMMITTED, each statement needs the lease.
     let has_state = || {
         let state = connection.sqlite().transaction_state(Some(MAIN_DB));
-        state.is_ok_and(|state| state != TransactionState::None)
+        state.is_ok_and(|state| state != TransactionState::None) && !connection.is_parking()
     };
     let is_confirmed = replica.has_lease() || has_state() || replica.wait_for_lease();
 

@@ -131,6 +131,30 @@ pub(super) fn conflict(sql: Option<&str>) -> Failure {
     failure(Code::BUSY_SNAPSHOT, message)
 }
 
+pub(super) fn deadlock() -> Failure {
+    let message = "database is locked: deadlock: this transaction and another one wait for each \
+                   other's rows; this one was rolled back, so run it again, and lock rows in one \
+                   order";
+    failure(Code::BUSY_SNAPSHOT, message)
+}
+
+/// The failure of `NOWAIT`. Drivers would repeat a statement after `SQLITE_BUSY`.
+pub(super) fn row_is_locked() -> Failure {
+    let message = "database is locked: another session has locked a row that this statement needs";
+    failure(Code::LOCKED, message)
+}
+
+/// Returns true for the two failures above.
+pub(super) fn is_about_row(failure: &Failure) -> bool {
+    *failure == deadlock() || *failure == row_is_locked()
+}
+
+/// Returns true for a failure that follows from the statement and the data alone.
+pub(super) fn is_about_data(failure: &Failure) -> bool {
+    let codes = [Code::CONSTRAINT, Code::ERROR, Code::MISMATCH];
+    codes.contains(&failure.code.primary()) && !failure.has_ended_session()
+}
+
 /// The conflict of a transaction that has begun on another node.
 pub(super) fn other_result_on_leader(sql: &str) -> Failure {
     let message = format!(

@@ -105,7 +105,7 @@ impl dqlite_http::LockProbe for LockProbe {
     }
 
     fn holds_lock(&self) -> bool {
-        self.0.position() == Some(0)
+        self.0.holds_any_lock()
     }
 }
 

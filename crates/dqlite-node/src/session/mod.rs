@@ -19,6 +19,7 @@ mod functions;
 mod history;
 mod http;
 mod lock_holder;
+mod locking;
 mod open_tokens;
 mod plans;
 mod repeat;
@@ -38,7 +39,7 @@ use std::time::Duration;
 use dqlite_proto::encoding::Reader;
 use dqlite_proto::message::RequestEffect;
 use dqlite_proto::{Code, Failure, ParamsRef, RequestKind, Response, TransactionStatus, outcome};
-use dqlite_store::{Access, Connection, Inputs, Trial};
+use dqlite_store::{Access, Connection, Inputs, Obstacle, Trial};
 use tokio::runtime::Handle;
 
 use self::consistency::{Consistency, Subject};
@@ -166,6 +167,7 @@ impl<'a> Session<'a> {
                 settings.max_reply_bytes,
                 learning,
                 tokens,
+                &settings.channels.counters.row_locks,
             ),
             consistency: Consistency::of(connection.access()),
             statements: Statements::default(),
@@ -254,12 +256,23 @@ impl<'a> Session<'a> {
     }
 
     fn name_lock_holder(&self, mut failure: Failure) -> Failure {
-        if self.holder_detail != HolderDetail::Nothing
-            && failure.code == Code::BUSY
-            && failure.message == outcome::LOCKED
-            && let Some(holder) = self.log.listed().lock_holder()
-        {
-            failure.message = lock_holder::locked_by(&holder, self.holder_detail);
+        let obstacle = self.executor.connection.take_obstacle();
+        let (listed, detail) = (self.log.listed(), self.holder_detail);
+        if detail == HolderDetail::Nothing {
+            return failure;
+        }
+
+        let is_timeout = failure.code == Code::BUSY && failure.message == outcome::LOCKED;
+        match obstacle {
+            Some(Obstacle { owner, kind }) if is_timeout || failures::is_about_row(&failure) => {
+                if let Some(other) = listed.session_of(owner) {
+                    failure.message = lock_holder::blocked_by(listed.id(), &other, kind, detail);
+                }
+            }
+            None if is_timeout && let Some(holder) = listed.lock_holder() => {
+                failure.message = lock_holder::locked_by(&holder, detail);
+            }
+            _ => {}
         }
         failure
     }
@@ -314,6 +327,7 @@ impl<'a> Session<'a> {
                 self.reply(&Response::Empty)
             }
             RequestKind::DEFINE => {
+                self.executor.forget_footprints();
                 self.executor.functions.define(self.params(schema, body)?)?;
                 self.reply(&Response::Empty)
             }

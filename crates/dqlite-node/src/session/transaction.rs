@@ -7,7 +7,8 @@
 //! Idle ┼──────────────────► Concurrent ────────────────────────────────► Locked
 //!      │                        │ a read that cannot be compared          ▲ ▲
 //!      │                        └────────► Unrepeatable ── first write ───┘ │
-//!      └──────────────────────────── BEGIN IMMEDIATE ───────────────────────┘
+//!      ├──────────────────────────── BEGIN IMMEDIATE ───────────────────────┤
+//!      └── READ COMMITTED ─► Parking ── what no log can repeat ─────────────┘
 //! ```
 //!
 //! A yielding transaction is `Deferred`. Only the store knows whether it still has its lock.
@@ -29,6 +30,7 @@ use dqlite_store::{ConcurrentRegistration, Counts};
 
 use super::abort::{Abort, Reported};
 use super::history::{History, Reads, Reply, Run};
+use super::locking::log::Log;
 
 #[derive(Default)]
 pub(super) enum Transaction {
@@ -45,6 +47,8 @@ pub(super) enum Transaction {
         reads: Reads,
         registration: ConcurrentRegistration,
     },
+    /// The transaction locks rows, and has the write lock only while a statement writes.
+    Parking(Box<Log>),
     /// The transaction has the write lock.
     Locked,
     /// A failure has rolled the transaction back, and the client has not ended it yet.
@@ -95,9 +99,11 @@ impl Transaction {
         match self {
             Self::Idle => TransactionStatus::Idle,
             Self::Aborted(_) => TransactionStatus::Aborted,
-            Self::Deferred(_) | Self::Concurrent(_) | Self::Unrepeatable { .. } | Self::Locked => {
-                TransactionStatus::Open
-            }
+            Self::Deferred(_)
+            | Self::Concurrent(_)
+            | Self::Unrepeatable { .. }
+            | Self::Parking(_)
+            | Self::Locked => TransactionStatus::Open,
         }
     }
 
@@ -108,6 +114,7 @@ impl Transaction {
                 Phase::Reading => WriteLock::NotNeeded,
                 Phase::Private | Phase::NeedsLock => WriteLock::AtCommit,
             },
+            Self::Parking(_) => WriteLock::ForEachWrite,
             _ => WriteLock::AtFirstWrite,
         }
     }
@@ -225,7 +232,9 @@ impl Transaction {
                 reads: change(reads),
                 registration,
             },
-            without_reads @ (Self::Idle | Self::Locked | Self::Aborted(_)) => without_reads,
+            without_reads @ (Self::Idle | Self::Parking(_) | Self::Locked | Self::Aborted(_)) => {
+                without_reads
+            }
         };
     }
 }

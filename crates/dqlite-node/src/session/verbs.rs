@@ -54,6 +54,36 @@ pub(super) fn is_lock_request(text: &str) -> bool {
     pragma.is_some_and(|it| it.is("dqlite_write_lock"))
 }
 
+/// Returns true for the PRAGMA by which a driver sets its wait for locks.
+pub(super) fn sets_busy_timeout(text: &str) -> bool {
+    let pragma = sql::statements(text).next().and_then(|it| it.pragma);
+    pragma.is_some_and(|it| it.is("dqlite_busy_timeout"))
+}
+
+/// Returns true if a statement that only reads is a query, and neither a PRAGMA nor a plan.
+pub(super) fn is_select(text: &str) -> bool {
+    first_word(text).is_some_and(|word| word.is("select") || word.is("with") || word.is("values"))
+}
+
+/// The name in a valid SAVEPOINT, RELEASE or ROLLBACK TO.
+pub(super) fn savepoint_name(text: &str) -> String {
+    let tokens = Tokens::new(text.as_bytes());
+    let words = tokens.filter(|it| !matches!(it.kind, TokenKind::Comment | TokenKind::Semicolon));
+    words
+        .last()
+        .map_or_default(|name| unquoted(&text[name.start..name.end()]))
+}
+
+/// A name without its quotes.
+pub(super) fn unquoted(name: &str) -> String {
+    let inside = || name.get(1..name.len() - 1).unwrap_or_default();
+    match name.get(..1) {
+        Some(quote @ ("\"" | "'" | "`")) => inside().replace(&quote.repeat(2), quote),
+        Some("[") => inside().to_owned(),
+        _ => name.to_owned(),
+    }
+}
+
 /// Returns true for the statements by which the clients store a token, and remove old ones.
 pub(super) fn is_about_token(text: &str) -> bool {
     // They begin with `INSERT INTO` or `DELETE FROM`. A hook of an ORM may put a comment in front.

@@ -64,6 +64,75 @@ const REASONS: [(RefusalReason, &str); 18] = [
     (RefusalReason::Memory, "memory"),
 ];
 
+/// Why a writer beside row locks has taken the whole lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WholeLockReason {
+    /// A change of the schema, a PRAGMA that sets, or another write that is no change of rows.
+    Statement,
+    /// The client has asked for the write lock.
+    Request,
+    /// The session has temporary objects, an attached database or an authorizer.
+    Session,
+    /// A write to a virtual table.
+    VirtualTable,
+    /// A write to a table of SQLite, or to one whose keys cannot be computed or compared.
+    Table,
+    /// A locking query has not named the primary key of a table.
+    LockingQuery,
+    /// A write to the tables of leases or jobs, other than a `put` without a key.
+    Coordination,
+    /// A statement that is not plain has met an open violation of a deferred key.
+    DeferredViolation,
+    /// The log is too large.
+    Size,
+    /// The result of a statement is too large to be held back.
+    Result,
+    /// A duplicate cannot be looked for among the rows of other holders.
+    Probe,
+    /// The replays cost too much.
+    Replays,
+    /// A batch or a second run has waited for rows too often.
+    Contention,
+}
+
+/// The names of these reasons, in their order.
+const WHOLE_LOCK_REASONS: [&str; WholeLockReason::Contention as usize + 1] = [
+    "statement",
+    "request",
+    "session",
+    "virtual_table",
+    "table",
+    "locking_query",
+    "coordination",
+    "deferred_violation",
+    "size",
+    "result",
+    "probe",
+    "replays",
+    "contention",
+];
+
+/// What row locks have done.
+#[derive(Debug, Default)]
+pub(crate) struct RowLockCounters {
+    pub(crate) deadlocks: AtomicU64,
+    pub(crate) replayed_rows: AtomicU64,
+    pub(crate) failed_replays: AtomicU64,
+    whole_locks: [AtomicU64; WHOLE_LOCK_REASONS.len()],
+}
+
+impl RowLockCounters {
+    pub(crate) fn count_whole_lock(&self, reason: WholeLockReason) {
+        add(&self.whole_locks[reason as usize], 1);
+    }
+
+    /// The number of whole locks by reason.
+    pub(crate) fn whole_locks(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        let counts = self.whole_locks.iter().map(|it| it.load(Ordering::Relaxed));
+        WHOLE_LOCK_REASONS.into_iter().zip(counts)
+    }
+}
+
 /// The counters since the start of the node.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
@@ -77,6 +146,7 @@ pub(crate) struct Counters {
     pub(crate) abandoned: AtomicU64,
     pub(crate) conflicts: AtomicU64,
     pub(crate) early_locks: AtomicU64,
+    pub(crate) row_locks: RowLockCounters,
     /// How long statements have waited for their turn to compute.
     pub(crate) slot_wait_us: AtomicU64,
     /// The answers to clients that have lost a reply with an earlier leader.
@@ -88,7 +158,7 @@ pub(crate) struct Counters {
 
 impl Counters {
     /// The totals with their names in the status document.
-    pub(crate) fn totals(&self) -> [(&'static str, u64); 10] {
+    pub(crate) fn totals(&self) -> [(&'static str, u64); 13] {
         let totals = [
             ("requests", &self.requests),
             ("replies", &self.replies),
@@ -99,6 +169,9 @@ impl Counters {
             ("abandoned", &self.abandoned),
             ("conflicts", &self.conflicts),
             ("early_locks", &self.early_locks),
+            ("deadlocks", &self.row_locks.deadlocks),
+            ("replayed_rows", &self.row_locks.replayed_rows),
+            ("failed_replays", &self.row_locks.failed_replays),
             ("slot_wait_us", &self.slot_wait_us),
         ];
         totals.map(|(name, counter)| (name, counter.load(Ordering::Relaxed)))

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use dqlite_proto::activity::SessionInfo;
 use dqlite_proto::outcome::KILL_REASON;
-use dqlite_store::{LockProbe, ProgressProbe};
+use dqlite_store::{LockOwner, LockProbe, ProgressProbe};
 use parking_lot::{Condvar, Mutex};
 
 use super::line::LineHandle;
@@ -137,6 +137,9 @@ impl Sessions {
                 .waits_for
                 .map(|none| *holders.get(&info.database).unwrap_or(&none));
         }
+        for (info, session) in list.iter_mut().zip(&sessions) {
+            info.waits_for = session.row_blocker(&sessions).or(info.waits_for);
+        }
 
         list.sort_by_key(|it| std::cmp::Reverse((it.holds_lock, it.state != "idle", it.state_age)));
         list
@@ -259,6 +262,17 @@ impl Session {
             && self.work.lock().statement.is_none()
     }
 
+    fn is(&self, owner: LockOwner) -> bool {
+        (self.handles.lock.as_ref()).is_some_and(|it| it.owner() == owner)
+    }
+
+    /// The id of the session that this one waits for because of row locks; 0 if that is no session.
+    fn row_blocker(&self, all: &[Arc<Self>]) -> Option<u64> {
+        let owner = self.handles.lock.as_ref()?.waits_for()?;
+        let blocker = all.iter().find(|it| it.is(owner));
+        Some(blocker.map_or(0, |it| it.identity.id))
+    }
+
     fn describe(&self) -> SessionInfo {
         let (work, mut info) = (self.work.lock().clone(), self.identity.clone());
         let state = match (work.is_active, work.transaction_since) {
@@ -289,6 +303,19 @@ impl Session {
 impl Listed<'_> {
     pub(crate) fn database(&self) -> &str {
         &self.database
+    }
+
+    pub(crate) fn id(&self) -> u64 {
+        self.session.identity.id
+    }
+
+    /// The session that row locks know as this owner, unless it has ended.
+    pub(crate) fn session_of(&self, owner: LockOwner) -> Option<SessionInfo> {
+        let all = self.sessions.snapshot();
+        let session = all.iter().find(|it| it.is(owner))?;
+        let mut info = session.describe();
+        info.waits_for = session.row_blocker(&all);
+        Some(info)
     }
 
     /// The other session that holds the write lock of this session's database.

@@ -1,7 +1,7 @@
 //! The way of a transaction from the write lock to raft's verdict.
 //!
 //! 1. A writer waits in the [`write_lock`] of its database, and then sees the tip. A holder that
-//!    only reads may be [`yielding`].
+//!    only reads may be [`yielding`]. Beside [`row_locks`], it needs the [`whole_lock`] or a turn.
 //! 2. A [`transaction`] collects the pages that SQLite has [`written`], and turns them into
 //!    [`changes`].
 //! 3. The [`database`] publishes the changes: they join a commit group in its [`versions`], and
@@ -27,11 +27,13 @@ pub(crate) mod delay;
 pub(crate) mod outcome;
 pub(crate) mod progress;
 pub(crate) mod receipts;
+pub(crate) mod row_locks;
 mod spill;
 pub(crate) mod summary;
 pub(crate) mod transaction;
 pub(crate) mod versions;
 mod watchers;
+pub(crate) mod whole_lock;
 pub(crate) mod write_lock;
 mod written;
 pub(crate) mod yielding;

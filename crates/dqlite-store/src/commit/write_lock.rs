@@ -1,7 +1,8 @@
 //! The write lock of a database during one leadership: a fair queue with a timeout.
 //!
 //! A writer holds the lock while its [`WriteGuard`] is the first in the queue. Only the holder sees
-//! the tip and moves it. [`view`](crate::sqlite::view) decides when a guard is dropped.
+//! the tip and moves it. [`view`](crate::sqlite::view) decides when a guard is dropped. All
+//! writers enter the queue through [`whole_lock`](super::whole_lock).
 //!
 //! A [`PreemptibleGuard`] is a place in the same queue that only keeps others from committing. Its
 //! owner has changed nothing in the tip. So a waiting writer can take the place away at any time,
@@ -19,6 +20,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{self, Thread, ThreadId};
 use std::time::{Duration, Instant};
 
+use super::row_locks::{LockOwner, LockTable};
 use super::yielding::{Holder, yield_time};
 use crate::concurrent::rowids::Rowids;
 use crate::host::{Interrupt, TimedWait};
@@ -45,6 +47,12 @@ pub(crate) struct WriteLock {
     is_closed: AtomicBool,
     /// The reservations end with the leadership, as the transactions that have them do.
     pub(crate) rowids: Mutex<Rowids>,
+    /// So do the row locks. Change them by [`Self::change_rows`].
+    pub(crate) rows: Mutex<LockTable>,
+    /// True if that table has a holder. Each statement of an immediate transaction asks.
+    has_row_holders: AtomicBool,
+    /// True once a transaction has begun that may lock rows.
+    pub(crate) has_had_row_locks: AtomicBool,
 }
 
 #[derive(Default)]
@@ -71,8 +79,10 @@ struct Writer {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
+pub(super) enum Kind {
     Firm,
+    /// A firm guard for a statement that will not commit.
+    Statement,
     Learned,
     Yielding,
 }
@@ -81,6 +91,7 @@ enum Kind {
 pub struct LockProbe {
     write_lock: Arc<WriteLock>,
     thread: ThreadId,
+    owner: LockOwner,
 }
 
 /// A place in the queue. Dropping the first one hands the lock to the next.
@@ -94,38 +105,40 @@ pub(crate) struct WriteGuard {
 pub(crate) struct PreemptibleGuard(WriteGuard);
 
 impl WriteLock {
-    /// Waits for the lock. Returns `None` after the timeout, an interrupt, or [`Self::close`].
-    pub(crate) fn acquire(
-        self: &Arc<Self>,
-        timeout: Duration,
-        interrupt: &dyn Interrupt,
-        drain: Drain<'_>,
-    ) -> Option<WriteGuard> {
-        self.acquire_as(Kind::Firm, timeout, interrupt, drain)
+    /// Returns true if a transaction keeps row locks.
+    pub(crate) fn has_row_holders(&self) -> bool {
+        self.has_row_holders.load(Ordering::Acquire)
     }
 
-    /// Like [`Self::acquire`], but the guard yields to waiters until it is made firm.
-    pub(crate) fn acquire_yielding(
-        self: &Arc<Self>,
-        timeout: Duration,
-        interrupt: &dyn Interrupt,
-    ) -> Option<PreemptibleGuard> {
-        let guard = self.acquire_as(Kind::Yielding, timeout, interrupt, &|| None)?;
-        Some(PreemptibleGuard(guard))
+    /// Changes the row locks, and wakes the threads whose waits have ended by that.
+    pub(crate) fn change_rows<T>(&self, change: impl FnOnce(&mut LockTable) -> T) -> T {
+        let mut rows = lock(&self.rows);
+        let result = change(&mut rows);
+        let has_holders = rows.holders().next().is_some();
+        self.has_row_holders.store(has_holders, Ordering::Release);
+
+        let ready = rows.take_ready();
+        drop(rows);
+        for thread in ready {
+            thread.unpark();
+        }
+        result
     }
 
-    /// Like [`Self::acquire`], but also gives up if one holder keeps the lock for long. A queue
-    /// that moves is worth the wait: all that leave it would have conflicts.
-    pub(crate) fn acquire_learned(
-        self: &Arc<Self>,
-        timeout: Duration,
-        interrupt: &dyn Interrupt,
-    ) -> Option<PreemptibleGuard> {
-        let guard = self.acquire_as(Kind::Learned, timeout, interrupt, &|| None)?;
-        Some(PreemptibleGuard(guard))
+    /// A guard that has yielded before it had a place in the queue.
+    pub(super) fn preempted_guard(self: &Arc<Self>) -> WriteGuard {
+        let mut queue = lock(&self.queue);
+        queue.last_number += 1;
+        WriteGuard {
+            write_lock: Arc::clone(self),
+            number: queue.last_number,
+            kind: Kind::Yielding,
+        }
     }
 
-    fn acquire_as(
+    /// Waits for the first place. Returns `None` after the timeout, an interrupt, or
+    /// [`Self::close`].
+    pub(super) fn queue_as(
         self: &Arc<Self>,
         kind: Kind,
         timeout: Duration,
@@ -188,13 +201,13 @@ impl WriteLock {
                 // Overtaking costs the others only time, but a preempted holder may have a
                 // conflict. So each holder gets the whole patience, however long the queue has
                 // been.
-                Kind::Firm | Kind::Yielding if start.elapsed() >= patience => {
+                Kind::Firm | Kind::Statement | Kind::Yielding if start.elapsed() >= patience => {
                     let must_preempt = holder_seen.elapsed() >= patience || left.is_zero();
                     if self.overtake(guard.number, must_preempt) {
                         continue;
                     }
                 }
-                Kind::Firm | Kind::Yielding => {}
+                Kind::Firm | Kind::Statement | Kind::Yielding => {}
             }
 
             // A learned guard has given up long before a holder must yield. And a waiter without
@@ -320,7 +333,8 @@ impl WriteLock {
     /// because it begins only after the commit of that entry.
     pub(crate) fn next_writers(&self) -> u32 {
         let queue = lock(&self.queue);
-        let waiters = (queue.writers.len() - queue.learned).saturating_sub(1);
+        let will_commit = |it: &&Writer| matches!(it.kind, Kind::Firm | Kind::Yielding);
+        let waiters = queue.writers.iter().skip(1).filter(will_commit).count();
         waiters.try_into().unwrap_or(u32::MAX)
     }
 
@@ -399,9 +413,28 @@ impl Queue {
 
 impl LockProbe {
     /// The probe of the connection that runs on this thread.
-    pub(crate) fn new(write_lock: Arc<WriteLock>) -> Self {
-        let thread = thread::current().id();
-        Self { write_lock, thread }
+    pub(crate) fn new(write_lock: Arc<WriteLock>, owner: LockOwner) -> Self {
+        Self {
+            write_lock,
+            thread: thread::current().id(),
+            owner,
+        }
+    }
+
+    /// The connection, as row locks name it.
+    pub const fn owner(&self) -> LockOwner {
+        self.owner
+    }
+
+    /// Returns true if the connection holds the write lock, or has locked rows.
+    pub fn holds_any_lock(&self) -> bool {
+        let holds_rows = self.rows().is_some_and(|it| it.is_holder(self.owner));
+        holds_rows || self.position() == Some(0)
+    }
+
+    /// The connection that this one waits for, unless it waits for the write lock itself.
+    pub fn waits_for(&self) -> Option<LockOwner> {
+        Some(self.rows()?.obstacle_of(self.owner)?.owner)
     }
 
     /// 0 while the connection holds the lock, and more while it waits.
@@ -424,8 +457,11 @@ impl LockProbe {
         Some(since.elapsed())
     }
 
-    /// Returns true if this connection holds the lock, and a writer or a renewal wants it.
+    /// Returns true if this connection holds a lock, and a writer or a renewal wants it.
     pub fn is_in_the_way(&self) -> bool {
+        if self.blocked_by_rows_for().is_some() {
+            return true;
+        }
         let Some(queue) = self.queue_while_holding() else {
             return false;
         };
@@ -441,9 +477,19 @@ impl LockProbe {
             && waiters.any(|it| it.thread.id() == self.thread && !it.is_renewal)
     }
 
-    /// For how long writers have waited for this connection, if it holds the lock. Renewals do not
+    /// For how long writers have waited for this connection, if it holds a lock. Renewals do not
     /// count.
     pub fn blocked_for(&self) -> Option<Duration> {
+        self.blocked_by_write_lock_for()
+            .max(self.blocked_by_rows_for())
+    }
+
+    fn blocked_by_rows_for(&self) -> Option<Duration> {
+        let waits = self.rows()?.blocked(self.owner)?;
+        (waits.end.elapsed() < RETRY_TIME).then(|| waits.end - waits.start)
+    }
+
+    fn blocked_by_write_lock_for(&self) -> Option<Duration> {
         let queue = self.queue_while_holding()?;
         let waits = queue.reported_waits.as_ref()?;
         if !queue.has_only_renewals_waiting() {
@@ -453,6 +499,10 @@ impl LockProbe {
         // All writers have given up.
         let may_return = waits.end.elapsed() < RETRY_TIME;
         may_return.then(|| waits.end - waits.start)
+    }
+
+    fn rows(&self) -> Option<MutexGuard<'_, LockTable>> {
+        (!self.write_lock.is_closed()).then(|| lock(&self.write_lock.rows))
     }
 
     fn queue_while_holding(&self) -> Option<MutexGuard<'_, Queue>> {
@@ -478,6 +528,10 @@ impl WriteGuard {
 }
 
 impl PreemptibleGuard {
+    pub(super) const fn new(guard: WriteGuard) -> Self {
+        Self(guard)
+    }
+
     pub(crate) fn is_preempted(&self) -> bool {
         !self.0.is_first()
     }
@@ -514,7 +568,7 @@ impl Drop for WriteGuard {
         match queue.position(self.number) {
             Some(position) => self.write_lock.remove(queue, position),
             None => invariant(
-                self.kind != Kind::Firm,
+                matches!(self.kind, Kind::Learned | Kind::Yielding),
                 "a firm guard stays in the queue until it is dropped",
             ),
         }

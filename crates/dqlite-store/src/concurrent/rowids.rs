@@ -7,6 +7,7 @@
 //! | ids | until |
 //! | --- | --- |
 //! | reserved by a concurrent transaction | it commits or rolls back |
+//! | inserted by a transaction with row locks | it commits or rolls back |
 //! | reserved for the running statement of the writer, who holds the write lock | it ends |
 //! | inserted by the writer | it commits or rolls back |
 //! | inserted by a commit that the transaction's state lacks | all states have the commit |
@@ -87,8 +88,20 @@ impl Rowids {
         }
     }
 
-    pub(crate) fn has_transactions(&self) -> bool {
-        !self.transactions.is_empty()
+    /// Returns true if ids are reserved, or if a concurrent transaction may reserve some.
+    pub(crate) fn is_shared(&self) -> bool {
+        !self.transactions.is_empty() || !self.reserved.is_empty()
+    }
+
+    /// Reserves ids that the writer has inserted, and keeps in `ids` those that were not reserved
+    /// before. The owner of any other one has a conflict if the writer commits.
+    pub(crate) fn reserve_inserted(&mut self, table: &[u8], ids: &mut Vec<i64>) {
+        let reservations = self.reserved.entry(table.into()).or_default();
+        ids.retain(|id| {
+            let is_new = !reservations.contains_key(id);
+            reservations.entry(*id).or_insert(Reservation::Open);
+            is_new
+        });
     }
 
     /// Reserves `count` consecutive ids above `largest`, for a transaction that reads `state`.
@@ -438,6 +451,6 @@ mod tests {
         rowids.end_transaction(0);
         rowids.publish(2, 1);
         assert!(rowids.reserved.is_empty() && rowids.published.is_empty());
-        assert!(!rowids.has_transactions());
+        assert!(!rowids.is_shared());
     }
 }

@@ -5,8 +5,10 @@
 //! SQL while it has locked the view.
 //!
 //! [`upgrade`] moves an open transaction to the tip. [`rowid_supply`] gives inserts the ids that
-//! concurrent transactions need. [`trial`] runs a query while entries are in doubt.
+//! concurrent transactions need. [`trial`] runs a query while entries are in doubt. [`row_locks`]
+//! has the calls of transactions that lock rows.
 
+pub(crate) mod row_locks;
 pub(crate) mod rowid_supply;
 mod trial;
 pub(crate) mod upgrade;
@@ -20,6 +22,7 @@ use std::time::Duration;
 use rusqlite::config::DbConfig;
 use rusqlite::limits::Limit;
 
+use self::row_locks::RowLocks;
 use self::rowid_supply::{ConcurrentRegistration, RowidSupply};
 use self::upgrade::Restart;
 use crate::commit::database::Watch;
@@ -36,7 +39,7 @@ use crate::sqlite::vfs::change_counts::ChangeCounts;
 #[cfg(target_os = "linux")]
 use crate::sqlite::vfs::drop_watch::{self, Cascade};
 #[cfg(target_os = "linux")]
-use crate::sqlite::vfs::preupdate::{self, PreupdateHook};
+use crate::sqlite::vfs::preupdate::{self, HookUser, Hooks, PreupdateHook};
 use crate::sqlite::view::pending::PendingCommit;
 use crate::sqlite::view::preemptible_lock::LockOutcome;
 use crate::sqlite::view::schema_guard::SchemaGuard;
@@ -76,6 +79,10 @@ pub struct Connection {
     change_counts: ChangeCounts,
     /// `None` if the connection only reads.
     rowids: Option<Arc<RowidSupply>>,
+    /// The same.
+    row_locks: Option<Arc<RowLocks>>,
+    #[cfg(target_os = "linux")]
+    preupdate_hooks: Mutex<Hooks>,
 }
 
 impl Connection {
@@ -134,14 +141,19 @@ impl Connection {
         };
         sqlite.progress_handler(INTERRUPT_INTERVAL_INSTRUCTIONS, Some(must_end))?;
 
-        let rowids = match &client.write_lock {
-            Some(write_lock) if access == Access::ReadWrite => {
-                Some(RowidSupply::install(&sqlite, Arc::clone(write_lock))?)
-            }
-            _ => None,
-        };
+        let (mut rowids, mut row_locks) = (None, None);
+        if let Some(write_lock) = client.write_lock.clone()
+            && access == Access::ReadWrite
+        {
+            rowids = Some(RowidSupply::install(&sqlite, Arc::clone(&write_lock))?);
+            let owner = lock(&view).owner;
+            row_locks = Some(Arc::new(RowLocks { write_lock, owner }));
+        }
         let connection = Self {
             rowids,
+            row_locks,
+            #[cfg(target_os = "linux")]
+            preupdate_hooks: Mutex::default(),
             change_counts: ChangeCounts::install(&sqlite)?,
             sqlite,
             view,
@@ -223,6 +235,21 @@ impl Connection {
             .expect("SQLite knows the setting");
     }
 
+    /// Lets `work` run statements without triggers and without foreign keys. SQLite prepares all
+    /// statements again, twice.
+    pub fn without_actions<T>(&self, work: impl FnOnce() -> T) -> T {
+        let set_triggers = |are_on| {
+            self.sqlite
+                .set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, are_on)
+                .expect("SQLite knows the setting");
+        };
+
+        set_triggers(false);
+        let result = self.without_foreign_keys(work);
+        set_triggers(true);
+        result
+    }
+
     /// Lets `work` prepare or run a statement without foreign keys, also in a transaction.
     pub fn without_foreign_keys<T>(&self, work: impl FnOnce() -> T) -> T {
         let were_on = self.has_foreign_keys();
@@ -278,7 +305,8 @@ impl Connection {
     /// Shows the connection's place in the queue of the write lock; `None` if it only reads. Call
     /// this on the thread that runs its statements.
     pub fn lock_probe(&self) -> Option<LockProbe> {
-        self.client.write_lock.clone().map(LockProbe::new)
+        let write_lock = self.client.write_lock.clone()?;
+        Some(LockProbe::new(write_lock, lock(&self.view).owner))
     }
 
     /// Shows other threads how much the open transaction has written and replicated.
@@ -310,11 +338,11 @@ impl Connection {
 
     /// Returns true if the open transaction has a state, and has not written. Such a transaction
     /// can finish after the end of the leadership, because its state is immutable. A yielding one
-    /// fails if that state is lost.
+    /// fails if that state is lost. One that locks rows has no state of its own.
     pub fn has_read_state(&self) -> bool {
         // A transaction that has read only temporary tables would still take a new state.
         let state = self.sqlite.transaction_state(Some(rusqlite::MAIN_DB));
-        state == Ok(rusqlite::TransactionState::Read) && !self.is_writing()
+        state == Ok(rusqlite::TransactionState::Read) && !self.is_writing() && !self.is_parking()
     }
 
     /// Describes the pages that the open transaction has read. `None` without [`Access::Fresh`] or
@@ -566,8 +594,14 @@ impl Connection {
 
     /// Sets or removes the hook. SQLite prepares all statements again, so that none skips it.
     #[cfg(target_os = "linux")]
-    pub fn set_preupdate_hook(&self, hook: Option<PreupdateHook>) -> rusqlite::Result<()> {
-        preupdate::set_hook(&self.sqlite, hook)?;
+    pub fn set_preupdate_hook(
+        &self,
+        user: HookUser,
+        hook: Option<PreupdateHook>,
+    ) -> rusqlite::Result<()> {
+        let mut hooks = lock(&self.preupdate_hooks);
+        hooks[user as usize] = hook;
+        preupdate::set_hooks(&self.sqlite, hooks.clone())?;
         self.authorize()
     }
 

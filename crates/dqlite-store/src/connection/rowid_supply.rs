@@ -105,8 +105,25 @@ impl RowidSupply {
     }
 
     /// Returns true if inserts under the write lock may meet reserved ids.
-    pub fn has_concurrent_transactions(&self) -> bool {
-        lock(&self.write_lock.rowids).has_transactions()
+    pub fn may_meet_reservations(&self) -> bool {
+        lock(&self.write_lock.rowids).is_shared()
+    }
+
+    /// Makes other inserts skip the ids of rows that a transaction with row locks has inserted.
+    pub fn reserve_inserted(&self, table: Arc<str>, mut ids: Vec<i64>) -> ReservedRowids {
+        lock(&self.write_lock.rowids).reserve_inserted(table.as_bytes(), &mut ids);
+        ReservedRowids {
+            write_lock: Arc::clone(&self.write_lock),
+            table,
+            // Only a second run asks for the state.
+            state: 0,
+            ids,
+        }
+    }
+
+    /// Counts a row as inserted by the writer. Passing the write lock on has forgotten the row.
+    pub fn note_insert(&self, table: &str, id: i64) {
+        lock(&self.write_lock.rowids).note_insert(table.as_bytes(), id);
     }
 
     /// Reserves the ids for the private INSERT of `work`, whose transaction reads the state with

@@ -5,17 +5,19 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::commit::changes::Changes;
 use crate::commit::database::Database;
 use crate::commit::outcome::Commit;
+use crate::commit::row_locks::LockOwner;
 use crate::commit::transaction::{SMALL_PAGES, fits_entry};
 use crate::commit::versions::Presence;
+use crate::commit::whole_lock::Waiter;
 use crate::commit::write_lock::{WriteGuard, WriteLock};
 use crate::error::{Error, in_database};
 use crate::format::trailer::Receipt;
-use crate::host::{DiskClaim, Host, Interrupt};
+use crate::host::{DiskClaim, Host, Interrupt, TimedWait};
 use crate::invariant::invariant;
 use crate::page::header;
 use crate::page::pool::{PAGE_BYTES, Page};
@@ -185,7 +187,16 @@ impl Exclusive {
         interrupt: &dyn Interrupt,
     ) -> Result<Self, Error> {
         let (database, write_lock) = store.open_whole(name)?;
-        let guard = write_lock.acquire(timeout, interrupt, &|| store.host.drain());
+        let waiter = Waiter {
+            owner: LockOwner::unique(),
+            wait: TimedWait {
+                start: Instant::now(),
+                timeout,
+            },
+            interrupt,
+            drain: &|| store.host.drain(),
+        };
+        let guard = write_lock.acquire(&waiter).ok();
         Self::with_guard(store, database, write_lock, guard)
     }
 

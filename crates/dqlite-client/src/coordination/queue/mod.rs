@@ -85,7 +85,7 @@ use std::time::Duration;
 use super::{MIN_TTL, check_name, check_ttl};
 use crate::error::{Error, Result};
 
-pub use schema::SCHEMA;
+pub use schema::{JOBS, SCHEMA, SIGNALS};
 
 /// The largest payload or result. Each change of a job's state rewrites its row.
 pub const MAX_PAYLOAD_BYTES: usize = 1 << 20;

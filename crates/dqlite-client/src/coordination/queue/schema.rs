@@ -91,6 +91,11 @@ macro_rules! init_counted_from {
     };
 }
 
+/// The table of the jobs.
+pub const JOBS: &str = "_dqlite_jobs";
+/// The table whose changes wake the workers of a queue.
+pub const SIGNALS: &str = "_dqlite_queue_signals";
+
 /// Creates or migrates the tables; see [`Action::Migrate`](crate::coordination::calls::Action).
 #[rustfmt::skip]
 pub const SCHEMA: &[&str] = &[

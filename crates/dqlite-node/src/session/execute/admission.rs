@@ -63,7 +63,8 @@ impl Executor<'_> {
         match &mut *pass {
             // A concurrent transaction writes without the lock, and is waited for all the same.
             Some(pass) if status == TransactionStatus::Open => {
-                pass.set_may_write(self.has_written() || self.connection.is_writing());
+                let has_lock = self.connection.is_writing() || self.holds_rows();
+                pass.set_may_write(has_lock || self.has_written());
             }
             _ => *pass = None,
         }

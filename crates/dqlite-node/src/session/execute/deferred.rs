@@ -10,6 +10,7 @@
 //! Both are [`Transaction::Deferred`], and record their reads for an [`upgrade`](super::upgrade).
 //! So the session need not learn that it has lost a yielding lock.
 
+use dqlite_proto::sql::locking;
 use dqlite_proto::{Failure, ParamsRef};
 use dqlite_store::Access;
 use dqlite_store::rusqlite::Statement;
@@ -47,7 +48,8 @@ impl Executor<'_> {
         call: &mut Call<'_, '_>,
     ) -> Result<(), Failure> {
         // The number of columns spares each query the lexer.
-        let asks_for_lock = statement.column_count() == 0 && is_lock_request(call.sql);
+        let asks_for_lock = (statement.column_count() == 0 && is_lock_request(call.sql))
+            || locking::may_lock_rows(call.sql);
 
         // A client that may only read has no write for which it would need the lock.
         if asks_for_lock && self.connection.access() == Access::ReadWrite {

@@ -8,6 +8,7 @@
 //! | `trial` | the runs of a fresh query while entries are in doubt |
 //! | `admission` | the wait at the gate, while the node drains |
 //! | `deferred`, or `concurrent` | the history, until the transaction has the write lock |
+//! | `row_locks` | the locks and the log at READ COMMITTED; for others, the holders of rows |
 //! | `run_ordinary` | a second attempt on the tip, after an `upgrade` |
 //! | `run_with_feed` | the change feed, and the check of the schema |
 //! | `skipping` | ids that no concurrent transaction has reserved |
@@ -29,6 +30,7 @@ mod json_rows;
 mod limits;
 mod prepare;
 mod receipts;
+mod row_locks;
 mod step;
 mod trial;
 mod upgrade;
@@ -50,6 +52,7 @@ use self::counters::Counters;
 use self::http::Http;
 pub(super) use self::receipts::ExpectedReply;
 use self::receipts::Receipts;
+use self::row_locks::Locking;
 use self::step::Call;
 use super::abort::Reported;
 use super::failures;
@@ -67,6 +70,7 @@ use super::verbs::{
 use crate::channel::Channel;
 use crate::replica::Replica;
 use crate::replica::gate::Pass;
+use crate::status::counters::RowLockCounters;
 use crate::status::statement_totals::RequestStatistics;
 
 /// A larger buffer for rows is freed after its statement.
@@ -128,6 +132,7 @@ pub(super) struct Executor<'a> {
     /// Present from the start of a transaction or a write until the end of its last request.
     pass: RefCell<Option<Pass<'a>>>,
     receipts: Receipts,
+    locking: Locking<'a>,
 }
 
 impl<'a> Executor<'a> {
@@ -138,6 +143,7 @@ impl<'a> Executor<'a> {
         max_reply_bytes: usize,
         learning: Learning<'a>,
         tokens: SessionTokens<'a>,
+        row_lock_counters: &'a RowLockCounters,
     ) -> Self {
         Self {
             replica,
@@ -161,6 +167,7 @@ impl<'a> Executor<'a> {
             tokens: RefCell::new(tokens),
             pass: RefCell::default(),
             receipts: Receipts::default(),
+            locking: Locking::new(connection, row_lock_counters),
         }
     }
 
@@ -393,7 +400,16 @@ impl<'a> Executor<'a> {
 
         match transaction {
             Transaction::Idle | Transaction::Aborted(_) => {
-                if call.write == Write::Nothing
+                if self.begins_parking(call) {
+                    return self.begin_parking(transaction);
+                }
+                if self.may_run_beside_holders(call) {
+                    return self.run_beside_holders(statement, call);
+                }
+
+                if call.write == Write::Lock {
+                    self.take_requested_turn()?;
+                } else if call.write == Write::Nothing
                     && statement.column_count() == 0
                     && sql::is_begin_yielding(call.sql)
                 {
@@ -411,7 +427,8 @@ impl<'a> Executor<'a> {
             Transaction::Concurrent(_) | Transaction::Unrepeatable { .. } => {
                 self.run_concurrent(transaction, statement, call)
             }
-            Transaction::Locked => self.run_ordinary(transaction, statement, call).map(drop),
+            Transaction::Parking(_) => self.run_parking(transaction, statement, call),
+            Transaction::Locked => self.run_locked(transaction, statement, call),
         }
     }
 
@@ -483,6 +500,7 @@ impl<'a> Executor<'a> {
                 // A plan lists the tables into which the triggers of its statement insert.
                 if changes_triggers(sql) {
                     self.plans.borrow_mut().clear();
+                    self.forget_footprints();
                 }
             }
             Ok(observed)

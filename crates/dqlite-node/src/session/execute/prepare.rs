@@ -3,6 +3,8 @@
 //! Preparing has effects. A PRAGMA acts when it is prepared, and an error tells the client
 //! something about the schema. So preparing can change the state of the transaction.
 
+use std::time::Instant;
+
 use dqlite_proto::sql::{self, StatementKind};
 use dqlite_proto::{Code, Failure, TransactionStatus};
 use dqlite_store::rusqlite::{self, Statement};
@@ -88,6 +90,7 @@ impl<'a> Executor<'a> {
         {
             self.leave_history(transaction, sql)?;
         }
+        self.prepare_parking(transaction, sql)?;
         self.prepare_in_sqlite(sql)
     }
 
@@ -122,6 +125,14 @@ impl<'a> Executor<'a> {
             {
                 return Err(failure);
             }
+        }
+
+        // Another client may have created the table since the transaction's last statement.
+        if let Transaction::Parking(log) = transaction
+            && failure.code == Code::ERROR
+        {
+            self.show_all_commits(log, Instant::now())?;
+            return self.prepare_in_sqlite(sql);
         }
 
         // The pages of a transaction must include the schema that has lacked the table.

@@ -160,6 +160,11 @@ impl Executor<'_> {
         });
     }
 
+    /// Also returns true for an attached database.
+    pub(super) const fn has_temporary_objects(&self) -> bool {
+        self.receipts.temporary_objects.get() > 0
+    }
+
     /// Counts the temporary objects after a statement that may have changed their number.
     pub(super) fn count_temporary_objects(&self) {
         let count = || {

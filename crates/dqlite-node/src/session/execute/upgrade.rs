@@ -21,7 +21,7 @@ use super::step::Call;
 use super::{Executor, Output};
 use crate::session::abort::{Abort, Reported};
 use crate::session::evidence::ReadPages;
-use crate::session::failures;
+use crate::session::failures::{self, is_about_data};
 use crate::session::history::{Basis, History, Observed, Reads, Reply, Step};
 use crate::session::transaction::{Concurrent, Phase, Transaction};
 use crate::session::verbs::{Write, is_about_token};
@@ -65,6 +65,7 @@ impl Executor<'_> {
 
         // The lock comes before the rollback. So a client can send its COMMIT again after a
         // timeout, and still has its private pages.
+        self.take_requested_turn()?;
         let restart = self.functions.without_calls(|| self.connection.restart());
         let restart = restart.map_err(|error| failures::of_store(error, self.replica))?;
 
@@ -231,8 +232,16 @@ impl Executor<'_> {
         let params = step.params.as_ref();
         let mut call = Call::new(&step.sql, step.write, params, output, &mut buffer);
 
-        let with_inputs = || step.inputs.repeat(|| self.step_again(step, own, &mut call));
-        let stepped = match self.feed.run(&self.functions, &step.sql, with_inputs) {
+        let mut with_feed = || {
+            let with_inputs = || step.inputs.repeat(|| self.step_again(step, own, &mut call));
+            self.feed.run(&self.functions, &step.sql, with_inputs)
+        };
+        let repeated = if step.write.counts_rows() && self.connection.is_writing() {
+            self.compare_with_holders(&step.sql, with_feed)
+        } else {
+            with_feed()
+        };
+        let stepped = match repeated {
             Ok(Some(observed)) => Ok(observed),
             // A reserved rowid is taken.
             Ok(None) => return Ok(false),
@@ -337,7 +346,8 @@ impl Executor<'_> {
         match &*self.transaction.borrow() {
             Transaction::Concurrent(concurrent) => concurrent.phase == Phase::Reading,
             Transaction::Deferred(_) | Transaction::Unrepeatable { .. } => true,
-            Transaction::Idle | Transaction::Locked | Transaction::Aborted(_) => false,
+            Transaction::Idle | Transaction::Aborted(_) => false,
+            Transaction::Parking(_) | Transaction::Locked => false,
         }
     }
 
@@ -386,10 +396,4 @@ impl Executor<'_> {
         let abort = Abort::new(cause, Reported::Never);
         self.transaction.replace(Transaction::Aborted(abort));
     }
-}
-
-/// Returns true for a failure that follows from the statement and the data alone.
-fn is_about_data(failure: &Failure) -> bool {
-    let codes = [Code::CONSTRAINT, Code::ERROR, Code::MISMATCH];
-    codes.contains(&failure.code.primary()) && !failure.has_ended_session()
 }

@@ -26,13 +26,14 @@ use dqlite_client::internal::changes::{format, sql::SUPPORT_FUNCTION};
 use dqlite_proto::sql::{TokenKind, Tokens};
 use dqlite_proto::{Code, Failure};
 use dqlite_store::rusqlite::functions::FunctionFlags;
-use dqlite_store::{ChangeCounts, Connection, Counts, PreupdateHook, rusqlite};
+use dqlite_store::{ChangeCounts, Connection, Counts, HookUser, PreupdateHook, rusqlite};
 use parking_lot::Mutex;
 
 use self::budget::Budget;
 use self::changed_rows::{Collected, Collector};
 use self::log::Log;
 use self::tracking::Tracking;
+pub(super) use self::tracking::has_real_affinity;
 use super::failures::of_sqlite;
 use super::functions::{Functions, schema_marks};
 
@@ -291,9 +292,9 @@ impl<'a> Feed<'a> {
         // A new hook makes SQLite prepare all statements again, so none is set without need.
         if changed.is_some() || self.changed.borrow().is_some() {
             let hook = changed.clone().map(|changed| -> PreupdateHook {
-                Box::new(move |change| changed.lock().add(change))
+                Arc::new(move |change| changed.lock().add(change))
             });
-            self.connection.set_preupdate_hook(hook)?;
+            self.connection.set_preupdate_hook(HookUser::Feed, hook)?;
         }
 
         self.changed.replace(changed);

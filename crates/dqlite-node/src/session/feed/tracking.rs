@@ -161,7 +161,7 @@ impl Table {
 }
 
 /// See <https://sqlite.org/datatype3.html#determination_of_column_affinity>.
-fn has_real_affinity(declared: &str) -> bool {
+pub(in crate::session) fn has_real_affinity(declared: &str) -> bool {
     let declared = declared.to_ascii_uppercase();
     let has = |parts: &[&str]| parts.iter().any(|part| declared.contains(part));
     !has(&["INT", "CHAR", "CLOB", "TEXT", "BLOB"]) && has(&["REAL", "FLOA", "DOUB"])

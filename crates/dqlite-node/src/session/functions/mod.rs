@@ -6,6 +6,7 @@ pub(super) mod schema_marks;
 
 use std::borrow::Cow;
 use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use dqlite_proto::function::{self, FunctionKind};
@@ -25,6 +26,8 @@ pub(super) struct Functions<'a> {
     has_authorizer: Cell<bool>,
     /// The built-in functions that the client has replaced.
     replaced: RefCell<Vec<&'static str>>,
+    /// The names of all that the client has ever defined, in lower case.
+    names: RefCell<BTreeSet<String>>,
 }
 
 impl<'a> Functions<'a> {
@@ -40,6 +43,7 @@ impl<'a> Functions<'a> {
             caller: OnceCell::new(),
             has_authorizer: Cell::new(false),
             replaced: RefCell::new(Vec::new()),
+            names: RefCell::new(BTreeSet::new()),
         }
     }
 
@@ -60,6 +64,8 @@ impl<'a> Functions<'a> {
                 None => register::remove(self.connection, &signature),
             };
             registered.map_err(of_sqlite)?;
+            let name = signature.name.to_ascii_lowercase();
+            self.names.borrow_mut().insert(name);
 
             if signature.kind == FunctionKind::Authorizer {
                 self.has_authorizer.set(id.is_some());
@@ -79,6 +85,11 @@ impl<'a> Functions<'a> {
     /// Returns the statement with its [`schema_marks`].
     pub(super) fn mark<'s>(&self, sql: &'s str) -> Result<Cow<'s, str>, Failure> {
         schema_marks::add(sql, &self.replaced.borrow())
+    }
+
+    /// Returns true if the client may have a function or a collation of this name.
+    pub(super) fn is_defined(&self, name: &str) -> bool {
+        self.names.borrow().contains(&name.to_ascii_lowercase())
     }
 
     pub(super) const fn has_authorizer(&self) -> bool {

@@ -17,6 +17,8 @@ use std::ops::Range;
 use dqlite_proto::sql::{Token, TokenKind, Tokens, quote_identifier};
 use dqlite_store::ROWID_FUNCTION;
 
+use crate::session::verbs::unquoted;
+
 /// A table with rowids.
 pub(super) struct Shape {
     pub(super) name: String,
@@ -345,15 +347,6 @@ impl Rewriter<'_> {
 
     fn text(&self, index: usize) -> &str {
         &self.sql[self.tokens[index].start..self.tokens[index].end()]
-    }
-}
-
-pub(super) fn unquoted(name: &str) -> String {
-    let inside = || name.get(1..name.len() - 1).unwrap_or_default();
-    match name.get(..1) {
-        Some(quote @ ("\"" | "'" | "`")) => inside().replace(&quote.repeat(2), quote),
-        Some("[") => inside().to_owned(),
-        _ => name.to_owned(),
     }
 }
 

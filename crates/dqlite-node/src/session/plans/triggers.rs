@@ -3,7 +3,7 @@
 use dqlite_proto::sql::{Token, TokenKind, Tokens};
 use dqlite_store::rusqlite::{Connection, Result};
 
-use super::insert::unquoted;
+use crate::session::verbs::unquoted;
 
 /// The definitions of the triggers that run before an insert into a table of the main database.
 pub(super) fn before_insert(sqlite: &Connection, table: &str) -> Result<Vec<Vec<u8>>> {

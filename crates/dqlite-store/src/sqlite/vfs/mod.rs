@@ -144,6 +144,17 @@ pub(crate) fn cache_bytes(connection: &Connection) -> usize {
     bytes.cast_unsigned() as usize
 }
 
+/// Returns true while a deferred foreign key is violated.
+pub(crate) fn has_deferred_violation(connection: &Connection) -> bool {
+    let (mut is_violated, mut highest) = (0, 0);
+    // SAFETY: the connection is open, and both pointers are places for a number.
+    unsafe {
+        let (handle, counter) = (connection.handle(), ffi::SQLITE_DBSTATUS_DEFERRED_FKS);
+        ffi::sqlite3_db_status(handle, counter, &raw mut is_violated, &raw mut highest, 0);
+    }
+    is_violated != 0
+}
+
 fn check(code: c_int) -> rusqlite::Result<()> {
     match code {
         ffi::SQLITE_OK => Ok(()),

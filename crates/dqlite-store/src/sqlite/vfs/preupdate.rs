@@ -4,6 +4,7 @@
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::{ptr, slice};
 
 use rusqlite::types::ValueRef;
@@ -15,7 +16,19 @@ const NAME: &CStr = c"dqlite-preupdate";
 
 /// Sees the changes of rows in the main database. The hook must not use the connection. If the hook
 /// panics, the statement is interrupted.
-pub type PreupdateHook = Box<dyn Fn(&Preupdate<'_>) + Send>;
+pub type PreupdateHook = Arc<dyn Fn(&Preupdate<'_>) + Send + Sync>;
+
+/// SQLite has one hook for a connection, which these share.
+#[derive(Clone, Copy)]
+pub enum HookUser {
+    /// The change feed.
+    Feed,
+    /// Row locks.
+    RowLocks,
+}
+
+/// The hook of each [`HookUser`].
+pub(crate) type Hooks = [Option<PreupdateHook>; 2];
 
 /// The change of one row.
 pub struct Preupdate<'a> {
@@ -47,14 +60,11 @@ impl RowImage {
     }
 }
 
-/// Sets or removes the hook. Statements that were prepared without one must be prepared again.
-pub(crate) fn set_hook(
-    connection: &Connection,
-    hook: Option<PreupdateHook>,
-) -> rusqlite::Result<()> {
+/// Sets or removes the hooks. Statements that were prepared without one must be prepared again.
+pub(crate) fn set_hooks(connection: &Connection, hooks: Hooks) -> rusqlite::Result<()> {
     unsafe extern "C" fn free(hook: *mut c_void) {
         // SAFETY: SQLite passes the box below, once.
-        drop(unsafe { Box::from_raw(hook.cast::<PreupdateHook>()) });
+        drop(unsafe { Box::from_raw(hook.cast::<Hooks>()) });
     }
 
     // SAFETY: the connection is open, and no call of SQLite is running on it. It owns the box, and
@@ -62,9 +72,11 @@ pub(crate) fn set_hook(
     unsafe {
         let handle = connection.handle();
         ffi::sqlite3_preupdate_hook(handle, None, ptr::null_mut());
-        let Some(hook) = hook else { return Ok(()) };
+        if hooks.iter().all(Option::is_none) {
+            return Ok(());
+        }
 
-        let hook = Box::into_raw(Box::new(hook)).cast();
+        let hook = Box::into_raw(Box::new(hooks)).cast();
         let owned = ffi::sqlite3_set_clientdata(handle, NAME.as_ptr(), hook, Some(free));
         check(owned)?;
         ffi::sqlite3_preupdate_hook(handle, Some(call), hook);
@@ -81,9 +93,8 @@ pub(super) unsafe extern "C" fn call(
     old_rowid: i64,
     new_rowid: i64,
 ) {
-    // SAFETY: SQLite passes texts that outlive the call, and the argument of `set_hook`.
-    let (database, table, hook) =
-        unsafe { (text(database), text(table), &*hook.cast::<PreupdateHook>()) };
+    // SAFETY: SQLite passes texts that outlive the call, and the argument of `set_hooks`.
+    let (database, table, hooks) = unsafe { (text(database), text(table), &*hook.cast::<Hooks>()) };
     let (Some(b"main"), Some(table)) = (database, table) else {
         return;
     };
@@ -103,7 +114,8 @@ pub(super) unsafe extern "C" fn call(
     };
 
     // The hook has no way to return an error, and must not miss a change silently.
-    if catch_unwind(AssertUnwindSafe(|| hook(&change))).is_err() {
+    let call_all = || hooks.iter().flatten().for_each(|hook| hook(&change));
+    if catch_unwind(AssertUnwindSafe(call_all)).is_err() {
         // SAFETY: the connection is open.
         unsafe { ffi::sqlite3_interrupt(handle) };
     }

@@ -15,18 +15,29 @@
 //!
 //! SQLite's unlocking never releases the write lock. Only the end of a statement does.
 
+use std::time::Instant;
+
 use super::cache_tracker::Purpose;
 use super::private_pages::PrivatePages;
 use super::spilling::Spilling;
 use super::{Activity, Deference, FormerState, Refusal, View, Writes};
 use crate::commit::outcome::Commit;
 use crate::commit::transaction::Transaction;
-use crate::commit::write_lock::PreemptibleGuard;
+use crate::commit::whole_lock::{Turn, Waiter};
+use crate::commit::write_lock::{Drain, PreemptibleGuard};
 use crate::error::Error;
+use crate::host::TimedWait;
 use crate::invariant::invariant;
 use crate::page::header;
 use crate::state::State;
 use crate::store::{Access, INTERNAL_DATABASE};
+
+/// For how long a view asks for the write lock.
+#[derive(Clone, Copy)]
+pub(super) enum Scope {
+    Whole,
+    Turn(Turn),
+}
 
 impl View {
     /// SQLite's busy handler: returns true if another attempt will see the tip.
@@ -190,8 +201,17 @@ impl View {
             && self.cache.number != Some(self.database.tip().number)
     }
 
-    /// Waits for the write lock, unless the view has it already.
+    /// Waits for the whole lock, unless the view has the write lock already.
     fn take_lock(&mut self) -> Result<(), Refusal> {
+        self.take_lock_as(Scope::Whole, None)
+    }
+
+    /// The timeout counts from `since`, or else from now.
+    pub(super) fn take_lock_as(
+        &mut self,
+        scope: Scope,
+        since: Option<Instant>,
+    ) -> Result<(), Refusal> {
         let write_lock = match &self.write_lock {
             Some(write_lock) if self.access == Access::ReadWrite => write_lock,
             _ => return Err(Refusal::ReadOnly),
@@ -206,12 +226,30 @@ impl View {
             // A statement that will defer to a drain need not take a yielding lock away for it.
             let stays = self.deference == Deference::None;
             let drain = || self.store.host.drain().filter(|_| stays);
-            let guard = write_lock.acquire(self.busy_timeout, &*self.interrupt, &drain);
+            let waiter = self.waiter(since.unwrap_or_else(Instant::now), &drain);
+            let acquired = match scope {
+                Scope::Whole => write_lock.acquire(&waiter),
+                Scope::Turn(turn) => write_lock.acquire_turn(turn, &waiter),
+            };
+
+            let guard = self.note_obstacle(acquired);
             let must_defer = self.defer_to_drain();
             self.guard = guard.filter(|_| !must_defer);
         }
 
         self.check_wait(self.guard.is_some())
+    }
+
+    pub(super) fn waiter<'a>(&'a self, start: Instant, drain: Drain<'a>) -> Waiter<'a> {
+        Waiter {
+            owner: self.owner,
+            wait: TimedWait {
+                start,
+                timeout: self.busy_timeout,
+            },
+            interrupt: &*self.interrupt,
+            drain,
+        }
     }
 
     /// Call this after a wait for the write lock. Returns true if the statement must pass the lock

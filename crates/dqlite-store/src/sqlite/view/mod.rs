@@ -18,11 +18,12 @@
 //! remembers between transactions. [`schema_guard`] and [`private_pages`] serve two special writes.
 //! [`preemptible_lock`] keeps other writers away from a concurrent transaction, and
 //! [`yielding_lock`] from a deferred one. [`spilling`] decides when written pages leave memory, and
-//! a statement ends as a [`pending`] commit.
+//! a statement ends as a [`pending`] commit. [`parking`] is for transactions that lock rows.
 
 mod cache_tracker;
 mod locks;
 mod pages;
+mod parking;
 pub(crate) mod pending;
 pub(crate) mod preemptible_lock;
 mod private_pages;
@@ -46,6 +47,7 @@ use crate::commit::changes::Staged;
 use crate::commit::database::{Database, Watch};
 use crate::commit::outcome::Commit;
 use crate::commit::progress::ProgressProbe;
+use crate::commit::row_locks::{LockOwner, Obstacle};
 use crate::commit::transaction::Transaction;
 use crate::commit::write_lock::{PreemptibleGuard, WriteGuard, WriteLock};
 use crate::error::Error;
@@ -139,6 +141,12 @@ pub(crate) struct View {
     preemptible: PreemptibleLock,
     /// Present from the start of a yielding transaction until its first write or its end.
     yielding: Option<PreemptibleGuard>,
+    /// The connection, as row locks name it.
+    pub(crate) owner: LockOwner,
+    /// True while the transaction passes the write lock on after each statement.
+    pub(crate) is_parking: bool,
+    /// Why the last wait has failed, unless that was a wait for the write lock itself.
+    pub(crate) obstacle: Option<Obstacle>,
     /// The number of the tip on which the view has begun to write.
     base: u64,
     /// What SQLite has committed during the present statement.
@@ -192,6 +200,9 @@ impl View {
             guard: None,
             preemptible: PreemptibleLock::Absent,
             yielding: None,
+            owner: LockOwner::unique(),
+            is_parking: false,
+            obstacle: None,
             base: 0,
             staged: None,
             seen: None,

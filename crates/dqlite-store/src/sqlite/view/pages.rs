@@ -113,7 +113,10 @@ impl View {
 
     pub(crate) fn write(&mut self, number: u32, page: &[u8; PAGE_BYTES]) -> Result<(), Refusal> {
         debug_assert!(
-            !self.has_open_write() || self.is_writing() || self.has_lost_leadership(),
+            !self.has_open_write()
+                || self.is_writing()
+                || self.is_parking
+                || self.has_lost_leadership(),
             "only the holder of the write lock writes to the tip"
         );
 

@@ -5,6 +5,7 @@
 //! | the statement ends | the write lock passes on |
 //! | --- | --- |
 //! | inside a write transaction | not yet, unless the leadership has ended |
+//! | inside a transaction that locks rows | at once |
 //! | inside a transaction with a yielding lock | not yet, unless a waiter takes it |
 //! | without changes, or with a failure | at once |
 //! | with changes | as soon as they are the tip, before raft has them |
@@ -91,6 +92,7 @@ impl View {
         if !in_transaction {
             self.preemptible.release();
             self.yielding = None;
+            self.is_parking = false;
         }
 
         // If SQLite still has its SHARED lock, the next statement continues on the same state.
@@ -124,21 +126,24 @@ impl View {
         let only_reads = matches!(self.activity, Activity::ReadTransaction)
             && !self.is_writing()
             && failure.is_none();
-        if self.has_lost_leadership() && (has_open_write || !(succeeded || only_reads)) {
+        let needs_leader = has_open_write || self.is_parking;
+        if self.has_lost_leadership() && (needs_leader || !(succeeded || only_reads)) {
             self.guard = None;
             return PendingCommit::failed(Error::NotLeader);
         }
 
         // An open transaction keeps the write lock, and waits only at its end. The client knows
         // that nothing is certain before that.
-        if has_open_write {
+        if self.is_parking {
+            self.park();
+        } else if has_open_write {
             return PendingCommit(Awaited::Seen {
                 commit: None,
                 failure,
             });
         }
 
-        if self.is_yielding() {
+        if self.is_yielding() || self.is_parking {
             let commit = self.ended_seen_commit();
             return PendingCommit(Awaited::Seen { commit, failure });
         }
@@ -155,6 +160,7 @@ impl View {
             self.seen.is_none()
                 || self.is_writing()
                 || self.is_yielding()
+                || self.is_parking
                 || self.has_lost_leadership(),
             "a transaction waits for all that it has seen",
         );

@@ -13,6 +13,8 @@
 //! 4. Its state may have commits that are in flight. It does not end before they are committed, and
 //!    each of its statements fails once they are lost.
 
+use std::time::Instant;
+
 use super::{Refusal, View};
 use crate::commit::outcome::Commit;
 use crate::commit::versions::Version;
@@ -27,7 +29,8 @@ impl View {
             _ => return Ok(()),
         };
 
-        let guard = write_lock.acquire_yielding(self.busy_timeout, &*self.interrupt);
+        let acquired = write_lock.acquire_yielding(&self.waiter(Instant::now(), &|| None));
+        let guard = self.note_obstacle(acquired);
         let must_defer = self.defer_to_drain();
         self.yielding = guard.filter(|_| !must_defer);
         self.check_wait(self.yielding.is_some())
@@ -55,7 +58,7 @@ impl View {
         (!guard.is_preempted()).then_some(tip)
     }
 
-    /// The commit that a statement of a yielding transaction reports at its end.
+    /// The commit that a statement of a yielding or parking transaction reports at its end.
     ///
     /// The statement waits for no commit in flight. Each transaction would else wait for that of
     /// its predecessor, and no two could share an entry.

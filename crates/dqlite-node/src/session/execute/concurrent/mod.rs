@@ -41,7 +41,7 @@ pub(super) mod statement_conflicts;
 
 use std::time::Duration;
 
-use dqlite_proto::sql::StatementKind;
+use dqlite_proto::sql::{StatementKind, locking};
 use dqlite_proto::{Code, Failure, keepalive};
 use dqlite_store::Inputs;
 use dqlite_store::rusqlite::Statement;
@@ -120,7 +120,8 @@ impl Executor<'_> {
             return self.run_unrepeatable(transaction, statement, call);
         };
 
-        let route = if kind == StatementKind::Pragma && is_lock_request(call.sql) {
+        let is_request = kind == StatementKind::Pragma && is_lock_request(call.sql);
+        let route = if is_request || locking::may_lock_rows(call.sql) {
             Route::Lock
         } else {
             // SQLite does not call the EXPLAIN of a write read-only.
@@ -144,13 +145,36 @@ impl Executor<'_> {
             Route::Lock => {}
         }
 
+        if kind == StatementKind::Commit {
+            return self.commit_concurrent(transaction, statement, call);
+        }
         let locked = self.take_write_lock(concurrent);
         self.record_lock(transaction, locked)?;
-        if kind != StatementKind::Commit {
-            self.counters.count_early_lock();
-        }
+        self.counters.count_early_lock();
 
         self.run_ordinary(transaction, statement, call).map(drop)
+    }
+
+    /// The second run ends with this request, so it need not wait for all holders of rows.
+    fn commit_concurrent(
+        &self,
+        transaction: &mut Transaction,
+        statement: &mut Statement<'_>,
+        call: &mut Call<'_, '_>,
+    ) -> Result<(), Failure> {
+        let Transaction::Concurrent(concurrent) = transaction else {
+            unreachable!("the caller has looked")
+        };
+        let committed = self.in_one_turn(|| {
+            self.take_write_lock(concurrent)?;
+            self.commit_in_turn(statement, call)
+        });
+
+        // Only a COMMIT that has not got the lock leaves the transaction as it was.
+        if !self.in_transaction() || self.connection.continues_tip() {
+            *transaction = Transaction::Locked;
+        }
+        committed
     }
 
     /// Takes a preemptible write lock before the first statement, if transactions that begin with

@@ -45,7 +45,7 @@ impl<'a> Executor<'a> {
 
         // Without concurrent transactions, a write needs no plan. But one can begin while the write
         // waits or runs. The second look finds one that has begun before the pause.
-        let is_alone = || !rowids.has_concurrent_transactions();
+        let is_alone = || !rowids.may_meet_reservations();
         let step_if_alone = || is_alone().then(|| self.step(statement, call));
         if is_alone()
             && let Some(stepped) = rowids.pause_reservations(step_if_alone)
