@@ -100,8 +100,15 @@ def test_frozen_node_is_replaced(own_trio, until):
     with dqlite.connect(own_trio.addresses, database="app") as conn:
         conn.execute("create table t(a)")
         node = follower(own_trio)
+
+        # A connection leaves a node that has no data yet.
+        def has_table():
+            with dqlite.connect(node, database="app", consistency="local") as local:
+                return local.fetch("select a from t") == [] and local.address == node.address
+
+        until(has_table)
         with dqlite.connect(node, database="app", consistency="local", timeout=30) as local:
-            until(lambda: local.fetch("select a from t") == [])
+            assert local.fetch("select a from t") == []
             assert local.address == node.address
             own_trio.pause(node)
             try:
