@@ -37,6 +37,7 @@ mod membership;
 mod network;
 mod padding;
 mod pages;
+mod parking;
 mod permits;
 mod pressure;
 mod process;

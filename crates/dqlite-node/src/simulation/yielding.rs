@@ -2,7 +2,7 @@
 //!
 //! Each transaction reads the last row of a table several times, and may then append the next row.
 //! A waiter would take a yielding lock by the real clock. So no transaction waits here: it makes
-//! the holder yield, or tries again later.
+//! the holder yield, or tries again later. Now and then, a [`parking`](super::parking) one runs.
 //!
 //! | a transaction | must |
 //! |---|---|
@@ -18,6 +18,7 @@ use dqlite_store::{Access, Connection, PendingCommit};
 
 use super::clients::{APPEND, CREATE, LAST_ROW, all_rows, as_row, open};
 use super::history::{History, Row};
+use super::parking::Parked;
 use super::scenario::{SERVERS, Versions, pick};
 use super::{Event, Phase, Step, World};
 
@@ -32,6 +33,7 @@ const TOUCH: &str = "UPDATE log SET filler = ?1 WHERE number = (SELECT max(numbe
 #[derive(Default)]
 pub(super) struct Transactions {
     open: Vec<Transaction>,
+    parked: Vec<Parked>,
     ending: Vec<(Transaction, PendingCommit)>,
 }
 
@@ -70,8 +72,9 @@ impl World {
 
         // A transaction that has only read goes on after the end of its leadership.
         let is_busy = |server: &usize| {
-            let Transactions { open, ending } = &self.yielding[*server];
-            self.servers[*server].status().is_elected() || open.len() + ending.len() > 0
+            let all = &self.yielding[*server];
+            let count = all.open.len() + all.parked.len() + all.ending.len();
+            self.servers[*server].status().is_elected() || count > 0
         };
         let servers: Vec<usize> = (0..SERVERS).filter(is_busy).collect();
         if !servers.is_empty() {
@@ -83,6 +86,12 @@ impl World {
     /// Begins a transaction, or runs the next statement of one.
     pub(super) fn step_yielding(&mut self, server: usize) {
         self.end_decided_transactions(server);
+
+        // No transaction with the whole lock begins beside a parked one, so those end soon.
+        let has_parked = !self.yielding[server].parked.is_empty();
+        if self.random.u8(..16) < if has_parked { 12 } else { 1 } {
+            return self.step_parking(server);
+        }
 
         let open = &mut self.yielding[server].open;
         let number = self.random.usize(..MAX_TRANSACTIONS);
@@ -150,6 +159,39 @@ impl World {
         }
         let create = format!("{CREATE}; INSERT OR IGNORE INTO log VALUES (1, 0, 0); COMMIT");
         self.end(server, transaction, &create);
+    }
+
+    /// Begins a transaction that locks a row, or ends one.
+    fn step_parking(&mut self, server: usize) {
+        self.make_holder_yield(server);
+
+        let parked = &mut self.yielding[server].parked;
+        let number = self.random.usize(..=MAX_TRANSACTIONS / 2);
+        if number < parked.len() {
+            if let Some(ended) = parked.swap_remove(number).commit() {
+                let ending = ended.connection.end_statement(true);
+                let transaction = Transaction {
+                    connection: ended.connection,
+                    has_yielded: true,
+                    read: ended.read,
+                    written: ended.written,
+                };
+                self.yielding[server].ending.push((transaction, ending));
+            }
+            return;
+        }
+
+        if self.phase == Phase::Recovery || !self.history.yielding.exists {
+            return;
+        }
+        self.planned += 1;
+        let writes = self.random.bool() && !self.refuses_writes(server);
+        let (name, value) = (self.planned, writes.then_some(self.planned.cast_signed()));
+        let store = &self.servers[server].running().machine.store;
+        if let Some(connection) = open(store, (DATABASE, Access::ReadWrite)) {
+            let begun = Parked::begin(connection, name, value);
+            self.yielding[server].parked.extend(begun);
+        }
     }
 
     fn make_holder_yield(&mut self, server: usize) {
@@ -238,7 +280,7 @@ impl Transaction {
     }
 }
 
-fn last_row(connection: &Connection) -> rusqlite::Result<Option<Row>> {
+pub(super) fn last_row(connection: &Connection) -> rusqlite::Result<Option<Row>> {
     connection
         .sqlite()
         .query_row(LAST_ROW, [], as_row)

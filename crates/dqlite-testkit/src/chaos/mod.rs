@@ -24,6 +24,7 @@ pub mod network;
 mod pressure;
 pub mod read_levels;
 pub mod report;
+mod row_locks;
 pub mod serializability;
 pub mod signals;
 pub mod unknown_outcomes;
@@ -234,6 +235,8 @@ fn run_clients(
         working.push(scope.spawn(cancelling));
         let relayed = || Ok(http::run(http_nodes, shared));
         working.extend([(); http::CLIENTS].map(|()| scope.spawn(relayed)));
+        let locking = || Ok(row_locks::run(&config()?, shared)?);
+        working.extend([(); row_locks::CLIENTS].map(|()| scope.spawn(locking)));
         for client in python_clients {
             working.push(scope.spawn(|| Ok(client.run(shared)?)));
         }

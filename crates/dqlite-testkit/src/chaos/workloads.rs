@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use dqlite::{Config, ErrorKind, Result, blocking};
+use dqlite::{Config, Error, ErrorKind, Result, blocking};
 use tokio::runtime::Handle;
 
 use super::checks::{self, Effect, RegisterAction, RegisterCall};
@@ -19,7 +19,7 @@ use super::unknown_outcomes::UnknownWrite;
 pub const DATABASE: &str = "chaos";
 /// The time between two calls of one client, so that the machine is not at its limit.
 pub const PAUSE: Duration = Duration::from_millis(20);
-const ACCOUNTS: i64 = 8;
+pub(super) const ACCOUNTS: i64 = 8;
 const BALANCE: i64 = 100;
 const REGISTERS: i64 = 3;
 /// Each Python process has this many items for itself.
@@ -137,6 +137,20 @@ impl Journal {
     pub(super) fn note_item(&mut self, item: i64, result: &Result<()>, now: Duration) {
         let effect = self.note_write(result, now);
         self.items.push((item, effect));
+    }
+
+    /// Notes a transaction that has failed before its COMMIT.
+    pub(super) fn note_uncommitted_item(&mut self, item: i64, error: &Error) {
+        self.calls += 1;
+        self.note_error(
+            format!("{:?}, in a transaction", error.kind()),
+            &error.to_string(),
+        );
+        self.items.push((item, Effect::None));
+    }
+
+    pub(super) fn note_sum(&mut self, sum: i64) {
+        self.sums.push(sum);
     }
 
     pub(super) fn note_cancelled(&mut self, item: i64, effect: Effect) {
