@@ -138,13 +138,21 @@ pub(super) fn deadlock() -> Failure {
     failure(Code::BUSY_SNAPSHOT, message)
 }
 
+/// The failure of a holder that has waited for the owner of the whole lock.
+pub(super) fn overruled() -> Failure {
+    let message = "database is locked: deadlock: this transaction has waited for another one, which \
+                   has then changed the schema, or rows that cannot be compared with the locks of \
+                   this one; this transaction was rolled back, so run it again";
+    failure(Code::BUSY_SNAPSHOT, message)
+}
+
 /// The failure of `NOWAIT`. Drivers would repeat a statement after `SQLITE_BUSY`.
 pub(super) fn row_is_locked() -> Failure {
     let message = "database is locked: another session has locked a row that this statement needs";
     failure(Code::LOCKED, message)
 }
 
-/// Returns true for the two failures above.
+/// Returns true for a failure whose message can name the other session.
 pub(super) fn is_about_row(failure: &Failure) -> bool {
     *failure == deadlock() || *failure == row_is_locked()
 }

@@ -65,6 +65,16 @@ pub(super) fn is_select(text: &str) -> bool {
     first_word(text).is_some_and(|word| word.is("select") || word.is("with") || word.is("values"))
 }
 
+/// Returns true for a CREATE that gives the existing tables no new key and no new trigger.
+pub(super) fn adds_no_rule(text: &str) -> bool {
+    const OBJECTS: [&str; 4] = ["table", "virtual", "view", "index"];
+
+    let mut words = Tokens::new(text.as_bytes()).filter(|it| it.kind == TokenKind::Word);
+    let is_create = words.next().is_some_and(|it| it.is("create"));
+    let object = words.find(|it| !it.is("temp") && !it.is("temporary"));
+    is_create && object.is_some_and(|it| OBJECTS.iter().any(|name| it.is(name)))
+}
+
 /// The name in a valid SAVEPOINT, RELEASE or ROLLBACK TO.
 pub(super) fn savepoint_name(text: &str) -> String {
     let tokens = Tokens::new(text.as_bytes());

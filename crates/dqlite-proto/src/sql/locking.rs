@@ -15,6 +15,8 @@
 //! nothing, as in an outer join. If the columns are not the primary key of a table, the transaction
 //! takes the write lock until its end.
 
+use super::{Token, Tokens};
+
 /// Locks a row, and returns true. The statement waits for the holder, and then runs again.
 pub const LOCK: &str = "dqlite_lock";
 /// The same, but the statement fails with `SQLITE_LOCKED` instead of waiting.
@@ -24,5 +26,7 @@ pub const IS_LOCKED: &str = "dqlite_is_locked";
 
 /// Returns false if the statement surely locks no rows. The names must be in lower case.
 pub fn may_lock_rows(text: &str) -> bool {
-    text.contains(LOCK)
+    // The search is much cheaper than the lexer.
+    let is_function = |it: Token<'_>| it.is(LOCK) || it.is(LOCK_NOWAIT);
+    text.contains(LOCK) && Tokens::new(text.as_bytes()).any(is_function)
 }

@@ -39,6 +39,9 @@ pub enum LockMode {
     NoKeyUpdate,
     /// Excludes all others.
     Update,
+    /// The same for the rowid of a new row, but never provisional. While its statement waits, each
+    /// other insert into the table would get that id from SQLite, and wait for it.
+    NewRowid,
 }
 
 /// The lock of a row or of a unique key.
@@ -142,6 +145,8 @@ struct Holdings {
     changed_rows: Vec<ChangedRow>,
     /// From the first to the last time at which another owner has waited for this one.
     blocked: Option<Range<Instant>>,
+    /// The owner of the whole lock that has passed over these locks.
+    overruled_by: Option<LockOwner>,
 }
 
 impl LockOwner {
@@ -171,6 +176,11 @@ impl LockTable {
         holders.map(|(owner, _)| *owner)
     }
 
+    /// Who has made the locks of this holder void.
+    pub(crate) fn overruled_by(&self, owner: LockOwner) -> Option<LockOwner> {
+        self.owners.get(&owner)?.overruled_by
+    }
+
     pub(crate) fn is_holder(&self, owner: LockOwner) -> bool {
         let holdings = self.owners.get(&owner);
         holdings.is_some_and(|it| !it.kept.is_empty())
@@ -185,7 +195,8 @@ impl LockTable {
     ) -> Option<(usize, LockOwner)> {
         for (place, lock) in locks.iter().enumerate() {
             let mut grants = self.conflicts(owner, *lock);
-            if let Some(grant) = grants.find(|it| it.is_kept || counted == Counted::All) {
+            let protects = |it: &Grant| it.is_kept && self.overruled_by(it.owner).is_none();
+            if let Some(grant) = grants.find(|it| counted == Counted::All || protects(it)) {
                 return Some((place, grant.owner));
             }
         }
@@ -324,7 +335,9 @@ impl LockTable {
             return Ok(());
         };
         // This comes before the search. It may end a wait for a lock that is no longer needed.
-        self.replace_provisional(owner, &locks[..place]);
+        let mut earlier = locks[..place].to_vec();
+        earlier.retain(|it| it.mode != LockMode::NewRowid);
+        self.replace_provisional(owner, &earlier);
 
         let wanted = locks[place];
         for grant in self.conflicts(owner, wanted) {
@@ -341,6 +354,15 @@ impl LockTable {
             thread,
         });
         Ok(())
+    }
+
+    /// Makes the locks of all other holders void. Their transactions must roll back.
+    pub(crate) fn overrule_others(&mut self, owner: LockOwner) {
+        for (other, holdings) in &mut self.owners {
+            if *other != owner && !holdings.kept.is_empty() {
+                holdings.overruled_by.get_or_insert(owner);
+            }
+        }
     }
 
     pub(crate) fn begin_wait(&mut self, wait: Wait) {
@@ -557,6 +579,18 @@ mod tests {
         assert_eq!(conflict(1, Counted::Kept), None);
         assert_eq!(conflict(3, Counted::All), None);
         assert_eq!(table.holders().collect::<Vec<_>>(), [A]);
+    }
+
+    #[test]
+    fn waiting_insert_keeps_no_rowid() {
+        let mut table = with_holders(&[(A, 2)]);
+        let rowid = RowLock {
+            name: 1,
+            mode: LockMode::NewRowid,
+        };
+        let queued = table.queue_for_row(B, &[rowid, row(2)], Instant::now(), thread::current());
+        assert_eq!(queued, Ok(()));
+        assert_eq!(table.first_conflict(A, &[rowid], Counted::All), None);
     }
 
     #[test]

@@ -26,19 +26,26 @@ impl RowLocks {
         self.write_lock.has_had_row_locks.load(Relaxed)
     }
 
-    /// Returns true if another transaction keeps locks. While the connection has the write lock,
-    /// the answer cannot become true.
+    /// Returns true if another transaction keeps locks that are not void. While the connection has
+    /// the write lock, the answer cannot become true.
     pub fn has_other_holders(&self) -> bool {
-        self.other_holder().is_some()
-    }
-
-    /// One of the other transactions that keep locks.
-    pub fn other_holder(&self) -> Option<LockOwner> {
         if !self.write_lock.has_row_holders() {
-            return None;
+            return false;
         }
         let rows = lock(&self.write_lock.rows);
-        rows.holders().find(|it| *it != self.owner)
+        let mut holders = rows.holders();
+        holders.any(|it| it != self.owner && rows.overruled_by(it).is_none())
+    }
+
+    /// Makes the locks of all other holders void. The connection has the whole lock, and has done
+    /// what cannot be compared with their locks.
+    pub fn overrule_others(&self) {
+        (self.write_lock).change_rows(|rows| rows.overrule_others(self.owner));
+    }
+
+    /// Who has made the locks of this connection void. Its transaction must then roll back.
+    pub fn overruled_by(&self) -> Option<LockOwner> {
+        lock(&self.write_lock.rows).overruled_by(self.owner)
     }
 
     /// Returns true if the connection keeps locks.

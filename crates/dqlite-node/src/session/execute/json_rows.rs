@@ -9,7 +9,7 @@ use dqlite_proto::Failure;
 use dqlite_store::rusqlite::types::ValueRef;
 use dqlite_store::rusqlite::{Row, Statement};
 
-use super::step::{Call, MAX_HELD_BYTES};
+use super::step::Call;
 use super::{Executor, Output};
 use crate::channel::Cancellation;
 use crate::session::bind::from_sqlite;
@@ -34,7 +34,7 @@ impl Executor<'_> {
         let needs_digest = call.needs_digest || is_held || out.is_none();
         let mut digest = needs_digest.then(|| Digest::new(self.digest_key.get()));
         let max_bytes = if is_held {
-            MAX_HELD_BYTES
+            call.max_held_bytes.min(self.format.max_bytes)
         } else {
             self.format.max_bytes
         };

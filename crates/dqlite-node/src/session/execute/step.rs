@@ -16,8 +16,8 @@ use crate::session::history::{Basis, Digest, Observed, Reply, Run};
 use crate::session::rows::{RowFormat, encode_rows};
 use crate::session::verbs::Write;
 
-/// The limit for [`Output::Held`] and [`Output::HeldJson`].
-pub(super) const MAX_HELD_BYTES: usize = 1 << 20;
+/// The usual limit for [`Output::Held`] and [`Output::HeldJson`].
+const MAX_HELD_BYTES: usize = 1 << 20;
 
 /// The parameters of a statement, and the place for its rows.
 pub(super) struct Call<'c, 'o> {
@@ -29,6 +29,8 @@ pub(super) struct Call<'c, 'o> {
     pub(super) buffer: &'c mut Vec<u8>,
     /// Counts those rows for the memory of the session.
     charge: Charge,
+    /// The limit for rows that are held back.
+    pub(super) max_held_bytes: usize,
     /// True if a history will keep the digest of the rows that go to the client.
     pub(super) needs_digest: bool,
     /// True once the statement has needed a function of the client.
@@ -56,6 +58,7 @@ impl<'c, 'o> Call<'c, 'o> {
             output,
             buffer,
             charge: Charge::NONE,
+            max_held_bytes: MAX_HELD_BYTES,
             needs_digest: false,
             has_called: false,
             basis: None,
@@ -196,7 +199,11 @@ impl Executor<'_> {
         let is_second_run = matches!(call.output, Output::Digest);
         let needs_digest = call.needs_digest || is_held || is_second_run;
         let mut digest = needs_digest.then(|| Digest::new(self.digest_key.get()));
-        let format = self.format(if is_held { MAX_HELD_BYTES } else { usize::MAX });
+        let format = self.format(if is_held {
+            call.max_held_bytes
+        } else {
+            usize::MAX
+        });
 
         let rows = encode_rows(statement, call.buffer, &mut call.charge, format, |writer| {
             // Messages end at the same rows in both runs, so that the digests can be equal.

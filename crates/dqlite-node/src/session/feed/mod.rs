@@ -160,6 +160,15 @@ impl<'a> Feed<'a> {
         result
     }
 
+    /// Lets `work` change rows that it also rolls back. The next statement would report them.
+    pub(crate) fn without_log<T>(&self, work: impl FnOnce() -> T) -> T {
+        let result = work();
+        if let Some(changed) = &*self.changed.borrow() {
+            drop(changed.lock().take());
+        }
+        result
+    }
+
     fn begin_statement(&self, verb: Verb) {
         let mut transaction = self.transaction.get();
         let is_new = self.connection.sqlite().is_autocommit();

@@ -19,7 +19,7 @@ use dqlite_store::{ChangedRow, LockMode, Preupdate, RowImage, RowLock, StoredVal
 
 use super::names;
 use super::queries::Queries;
-use super::table::{Column, ForeignKey, KeySource, Rowid, Table};
+use super::table::{Column, ForeignKey, KeySource, Rowid, Table, UniqueKey};
 use super::watcher::LOCK_BYTES;
 
 pub(in crate::session) struct Change {
@@ -136,11 +136,14 @@ impl Change {
         let Some(new) = &self.new else { return Ok(()) };
 
         let new_name = new.name(table);
-        if old_name != Some(new_name) {
-            lock(new_name, LockMode::Update);
+        let is_named_by_rowid = table.key.is_empty() || table.identity.rowid == Rowid::IsKey;
+        match old_name {
+            Some(name) if name == new_name => {}
+            _ if is_named_by_rowid => lock(new_name, LockMode::NewRowid),
+            _ => lock(new_name, LockMode::Update),
         }
-        if self.new_rowid().is_some() && table.identity.rowid != Rowid::IsKey {
-            lock(names::of_rowid(table.name(), new.rowid), LockMode::Update);
+        if self.new_rowid().is_some() && !is_named_by_rowid {
+            lock(names::of_rowid(table.name(), new.rowid), LockMode::NewRowid);
         }
 
         for key in &table.unique_keys {
@@ -313,13 +316,15 @@ pub(in crate::session) fn are_plain(changes: &[Change]) -> bool {
     }
 
     // An immediate key is checked at the end of a statement. So `INSERT` can add a child before its
-    // parent, and `REPLACE` can delete a parent and insert it again.
+    // parent, `REPLACE` can delete a parent and insert it again, and an upsert can mend its own orphan.
     let binds_own_rows = |key: &ForeignKey| {
         key.parent.table == *table.name() && (!key.is_deferred || key.has_action)
     };
     let only_deletes = changes.iter().all(|it| it.new.is_none());
     let frees_no_key = (changes.iter()).all(|it| it.old.is_none() || it.keeps_plain_keys());
-    !table.foreign_keys.iter().any(binds_own_rows) && (only_deletes || frees_no_key)
+    !table.foreign_keys.iter().any(binds_own_rows)
+        && (only_deletes || frees_no_key)
+        && !changes_own_row(changes.iter())
 }
 
 /// Returns true for the changes of a `put` without a key. Its triggers only change the signal of
@@ -348,16 +353,17 @@ pub(in crate::session) fn is_plain_put(changes: &[Change]) -> bool {
 /// Returns true if a query cannot find each computed key of a statement, because the statement has
 /// changed one of its own rows again. The replay of the first version needs its key, too.
 pub(in crate::session) fn hide_computed_keys(changes: &[Change]) -> bool {
+    let is_computed = |key: &UniqueKey| matches!(key.source, KeySource::Query { .. });
+    let has_such_key = |it: &&Change| it.table.unique_keys.iter().any(is_computed);
+    changes_own_row(changes.iter().filter(has_such_key))
+}
+
+/// Returns true if one of these changes is of a row that an earlier one has written.
+fn changes_own_row<'c>(changes: impl Iterator<Item = &'c Change>) -> bool {
     let mut written = HashSet::new();
     for Change { table, old, new } in changes {
-        let mut sources = table.unique_keys.iter().map(|it| &it.source);
-        if !sources.any(|it| matches!(it, KeySource::Query { .. })) {
-            continue;
-        }
-
-        if old
-            .as_ref()
-            .is_some_and(|old| written.contains(&old.name(table)))
+        if let Some(old) = old
+            && written.contains(&old.name(table))
         {
             return true;
         }

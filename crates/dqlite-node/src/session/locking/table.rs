@@ -17,7 +17,7 @@ const STORED_COLUMN: i32 = 3;
 /// What a statement writes.
 pub(super) struct Relation {
     pub(super) kind: Kind,
-    /// The texts of the relation and of its indexes.
+    /// The texts of the relation, of its parents, and of their indexes.
     pub(super) definitions: Vec<String>,
     /// True if it or one of its triggers may pass over a duplicate.
     pub(super) may_ignore: bool,
@@ -135,7 +135,7 @@ struct Reference {
 
 /// Reads what a name stands for. It is spelt as in the schema.
 pub(super) fn read(sqlite: &Connection, name: &str) -> Result<Relation> {
-    let objects = objects_of(sqlite, name)?;
+    let mut objects = objects_of(sqlite, name)?;
     let own = objects.iter().find(|it| it.is_relation());
     let kind = match own {
         Some(own) if own.has_pages => match Table::read(sqlite, own, &objects)? {
@@ -147,6 +147,13 @@ pub(super) fn read(sqlite: &Connection, name: &str) -> Result<Relation> {
     };
 
     let may_ignore = (objects.iter()).any(|it| definitions::may_ignore_duplicates(&it.sql));
+
+    // The search for a parent uses the collations of that table.
+    if let Kind::Table(table) = &kind {
+        for key in &table.foreign_keys {
+            objects.extend(objects_of(sqlite, &key.parent.table)?);
+        }
+    }
     let without_triggers = objects.into_iter().filter(|it| it.kind != "trigger");
     Ok(Relation {
         kind,

@@ -12,8 +12,7 @@ use dqlite_proto::sql::locking;
 use dqlite_store::rusqlite::Statement;
 use dqlite_store::{Counted, Error, RowLock, Turn};
 
-use super::SessionCounters;
-use super::probe::{Probe, may_have_met_duplicate};
+use super::probe::{Probe, is_duplicate};
 use crate::session::execute::Executor;
 use crate::session::execute::step::Call;
 use crate::session::failures::{self, is_about_data};
@@ -29,8 +28,8 @@ enum Next {
     End(Result<(), Failure>),
     /// The statement waits for the first held one of these locks, and runs again.
     Wait(Vec<RowLock>),
-    /// The probe has met no locked row. The statement runs again in the same turn.
-    Repeat,
+    /// The statement has met a duplicate. It runs again in the same turn, after a probe.
+    Probe,
     WholeLock(WholeLockReason),
 }
 
@@ -63,28 +62,28 @@ impl Executor<'_> {
         call: &mut Call<'_, '_>,
     ) -> Result<(), Failure> {
         let (before, since) = (self.session_counters(), Instant::now());
-        let mut is_probed = false;
+        let mut has_met_duplicate = false;
         loop {
             self.take_turn(Turn::Commit, since)?;
             if !self.row_locks().has_other_holders() {
                 return self.run_with_feed(statement, call).map(drop);
             }
 
-            let next = self.attempt_alone(statement, call, before, is_probed);
+            let next = self.attempt_alone(statement, call, has_met_duplicate);
             if let Ok(Next::End(result)) = next {
                 return result;
             }
             self.connection.discard_rows();
             self.restore(before);
 
-            is_probed = matches!(next, Ok(Next::Repeat));
             match next? {
                 Next::Wait(locks) => self.wait_alone(&locks, since)?,
                 Next::WholeLock(reason) => {
                     self.take_whole_lock(since)?;
                     self.count_whole_lock(reason);
                 }
-                Next::End(_) | Next::Repeat => {}
+                Next::Probe => has_met_duplicate = true,
+                Next::End(_) => unreachable!("the loop has ended"),
             }
         }
     }
@@ -93,13 +92,21 @@ impl Executor<'_> {
         &self,
         statement: &mut Statement<'_>,
         call: &mut Call<'_, '_>,
-        before: SessionCounters,
-        is_probed: bool,
+        has_met_duplicate: bool,
     ) -> Result<Next, Failure> {
         self.read_schema_of_tip()?;
         let footprint = self.footprint(call.sql)?;
         if footprint.is_opaque {
             return Ok(Next::WholeLock(WholeLockReason::Table));
+        }
+
+        let must_probe = footprint.may_ignore || has_met_duplicate;
+        if must_probe && self.has_rows_to_probe(&footprint) {
+            match self.probe_alone(&footprint, statement, call)? {
+                Probe::NeedsWholeLock => return Ok(Next::WholeLock(WholeLockReason::Probe)),
+                Probe::Met(locks) if !locks.is_empty() => return Ok(Next::Wait(locks)),
+                Probe::Met(_) => {}
+            }
         }
 
         // The rows of a statement that will commit are held back anyway.
@@ -122,23 +129,14 @@ impl Executor<'_> {
         }
         match self.row_locks().first_conflict(&locks, Counted::All) {
             Some((place, holder)) if !effects.may_wait && place < effects.asked.len() => {
-                return Err(self.refuse_wait(holder));
+                Err(self.refuse_wait(holder))
             }
-            Some(_) => return Ok(Next::Wait(locks)),
-            None if is_probed || !may_have_met_duplicate(&footprint, &result) => {
-                return Ok(Next::End(result));
+            Some(_) => Ok(Next::Wait(locks)),
+            None if !must_probe && is_duplicate(&result) && self.has_rows_to_probe(&footprint) => {
+                Ok(Next::Probe)
             }
-            None => {}
+            None => Ok(Next::End(result)),
         }
-
-        Ok(
-            match self.probe_alone(&footprint, statement, call, before)? {
-                Probe::Needless => Next::End(result),
-                Probe::NeedsWholeLock => Next::WholeLock(WholeLockReason::Probe),
-                Probe::Met(locks) if locks.is_empty() => Next::Repeat,
-                Probe::Met(locks) => Next::Wait(locks),
-            },
-        )
     }
 
     /// Probes in a transaction of the node's own.
@@ -147,14 +145,9 @@ impl Executor<'_> {
         footprint: &Arc<Footprint>,
         statement: &mut Statement<'_>,
         call: &Call<'_, '_>,
-        before: SessionCounters,
     ) -> Result<Probe, Failure> {
-        let reset = &mut || {
-            self.connection.discard_rows();
-            self.restore(before);
-            self.begin_again()
-        };
-        let probe = self.probe(footprint, statement, call, reset);
+        let begin = &mut || self.begin_again();
+        let probe = begin().and_then(|()| self.probe(footprint, statement, call, begin));
 
         // `roll_back` would pass the write lock on. If this fails, the client has a transaction of
         // which it knows nothing, with rows that it has never written.

@@ -134,6 +134,7 @@ impl Executor<'_> {
             _ => return self.run_with_feed(statement, call),
         };
         let mut held = Call::new(call.sql, call.write, call.params, output, call.buffer);
+        held.max_held_bytes = call.max_held_bytes;
         self.run_with_feed(statement, &mut held)
     }
 
@@ -207,6 +208,20 @@ impl Executor<'_> {
         // The rollback waits for commits in flight, and the other side need not.
         self.row_locks().release_after(LockMark::default());
         self.roll_back().err().unwrap_or_else(failures::deadlock)
+    }
+
+    /// Rolls the transaction back if the owner of the whole lock has made its locks void.
+    fn check_locks(&self) -> Result<(), Failure> {
+        if self.row_locks().overruled_by().is_none() {
+            return Ok(());
+        }
+        add(&self.locking.counters.deadlocks, 1);
+        self.roll_back().and(Err(failures::overruled()))
+    }
+
+    fn has_other_holders(&self) -> bool {
+        let locks = self.connection.row_locks();
+        locks.is_some_and(|it| it.has_other_holders())
     }
 
     fn count_whole_lock(&self, reason: WholeLockReason) {

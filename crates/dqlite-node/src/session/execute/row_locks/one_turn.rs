@@ -6,7 +6,8 @@
 //! * A batch, or the second run of a concurrent transaction, ends within its request. If a row is
 //!   held, it is rolled back, waits, and runs again from its start. So it stays serializable.
 //! * A former holder has got the whole lock because the other holders wait for it. They cannot end
-//!   before it does, so a held row is a deadlock.
+//!   before it does, so a held row is a deadlock. If its changes cannot be compared, the others are
+//!   rolled back instead. It would otherwise fail in each attempt, as long as writers queue.
 
 use std::time::Instant;
 
@@ -15,7 +16,7 @@ use dqlite_proto::sql::locking;
 use dqlite_store::rusqlite::Statement;
 use dqlite_store::{Counted, LockOwner, RowLock, Turn};
 
-use super::probe::may_have_met_duplicate;
+use super::probe::is_duplicate;
 use crate::session::execute::Executor;
 use crate::session::execute::step::Call;
 use crate::session::failures::{self, is_about_data};
@@ -23,9 +24,8 @@ use crate::session::locking::changes::Keys;
 use crate::session::locking::footprint::Footprint;
 use crate::session::locking::log::MAX_LOG_BYTES;
 use crate::session::locking::watcher::Effects;
-use crate::session::rows::is_lack_of_room;
 use crate::session::transaction::Transaction;
-use crate::session::verbs::Write;
+use crate::session::verbs::{Write, adds_no_rule};
 use crate::status::counters::WholeLockReason;
 
 /// After so many waits for rows, a request takes the whole lock. Its rows may never be free at once.
@@ -105,14 +105,11 @@ impl Executor<'_> {
         statement: &mut Statement<'_>,
         call: &mut Call<'_, '_>,
     ) -> Result<(), Failure> {
-        let is_turn = matches!(self.locking.scope.get(), Scope::Turn(_));
-        let holder = (self.connection.row_locks()).and_then(|it| it.other_holder());
         let committed = self.run_with_feed(statement, call).map(drop);
 
         // A violated deferred key leaves the transaction open, and the client may mend it.
-        if let Some(holder) = holder.filter(|_| is_turn && self.in_transaction()) {
-            let reason = WholeLockReason::DeferredViolation;
-            return Err(self.give_way(Setback::Unknown(reason), holder));
+        if self.is_in_turn() && self.in_transaction() && self.has_other_holders() {
+            self.resolve(Setback::Unknown(WholeLockReason::DeferredViolation))?;
         }
         committed
     }
@@ -124,18 +121,21 @@ impl Executor<'_> {
         statement: &mut Statement<'_>,
         call: &mut Call<'_, '_>,
     ) -> Result<(), Failure> {
-        let holder = (self.connection.row_locks()).and_then(|it| it.other_holder());
-        let Some(holder) = holder else {
+        if !self.has_other_holders() {
             return self.run_ordinary(transaction, statement, call).map(drop);
-        };
+        }
 
         let sql = call.sql;
         match call.write {
-            Write::Other => self.define_beside(holder, statement, call),
-            Write::Nothing if !locking::may_lock_rows(sql) => {
+            Write::Other if !adds_no_rule(sql) => self.define_beside_holders(statement, call),
+            Write::Nothing | Write::Other | Write::Lock if !locking::may_lock_rows(sql) => {
                 self.run_with_feed(statement, call).map(drop)
             }
-            _ => self.compare_with_holders(sql, || self.step_held(statement, call).map(drop)),
+            _ => {
+                // No stronger lock would let the statement send its rows as they come.
+                call.max_held_bytes = usize::MAX;
+                self.compare_with_holders(sql, || self.step_held(statement, call).map(drop))
+            }
         }
     }
 
@@ -146,30 +146,27 @@ impl Executor<'_> {
         sql: &str,
         step: impl FnOnce() -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let holder = (self.connection.row_locks()).and_then(|it| it.other_holder());
-        let Some(holder) = holder else { return step() };
-
+        if !self.has_other_holders() {
+            return step();
+        }
         let footprint = self.footprint(sql)?;
         if footprint.is_opaque {
-            return Err(self.give_way(Setback::Unknown(WholeLockReason::Table), holder));
+            self.resolve(Setback::Unknown(WholeLockReason::Table))?;
+            return step();
         }
 
+        // After other failures, SQLite or `finish` undoes the statement.
         let (result, effects) = self
             .locking
             .watcher
             .collect(&footprint, MAX_LOG_BYTES, step);
-        let setback = match &result {
-            Err(failure) if is_lack_of_room(failure) => {
-                Ok(Some(Setback::Unknown(WholeLockReason::Result)))
-            }
-            // SQLite has undone the statement.
-            Err(failure) if !is_about_data(failure) || !self.in_transaction() => Ok(None),
-            _ => self.find_setback(&footprint, &effects, &result),
-        };
+        if !self.in_transaction() || result.as_ref().is_err_and(|it| !is_about_data(it)) {
+            return result;
+        }
 
-        match setback {
+        match self.find_setback(&footprint, &effects, &result) {
             Ok(None) => result,
-            Ok(Some(setback)) => Err(self.give_way(setback, holder)),
+            Ok(Some(setback)) => self.resolve(setback).and(result),
             // The client must not commit rows that nobody has compared.
             Err(failure) => self.roll_back().and(Err(failure)),
         }
@@ -181,7 +178,7 @@ impl Executor<'_> {
         effects: &Effects,
         result: &Result<T, Failure>,
     ) -> Result<Option<Setback>, Failure> {
-        let is_turn = matches!(self.locking.scope.get(), Scope::Turn(_));
+        let is_turn = self.is_in_turn();
         match effects.gap {
             // The whole lock is all that such a query can ask for.
             Some(WholeLockReason::LockingQuery) if !is_turn => {}
@@ -197,47 +194,45 @@ impl Executor<'_> {
             return Ok(Some(Setback::Row(locks[place], holder)));
         }
 
-        // A probe would need a log.
-        let needs_probe = is_turn
-            && may_have_met_duplicate(footprint, result)
-            && !self.changed_by_others(footprint, 1).is_empty();
+        // The whole lock waits for all rows that a probe could find.
+        let may_have_met_duplicate = footprint.may_ignore || is_duplicate(result);
+        let needs_probe = is_turn && may_have_met_duplicate && self.has_rows_to_probe(footprint);
         Ok(needs_probe.then_some(Setback::Unknown(WholeLockReason::Probe)))
     }
 
-    /// The logs of the other holders would not fit a new schema.
-    fn define_beside(
+    /// The logs of the other holders may not fit a new schema.
+    fn define_beside_holders(
         &self,
-        holder: LockOwner,
         statement: &mut Statement<'_>,
         call: &mut Call<'_, '_>,
     ) -> Result<(), Failure> {
         let before = self.read_schema_basis()?;
         let result = self.run_with_feed(statement, call).map(drop);
-        if !self.in_transaction() {
-            return result;
-        }
 
-        match self.read_schema_basis() {
-            Ok(after) if after == before => result,
-            Ok(_) => Err(self.end_by_deadlock(holder)),
-            Err(failure) => self.roll_back().and(Err(failure)),
+        if self.in_transaction() && self.read_schema_basis() != Ok(before) {
+            self.resolve(Setback::Unknown(WholeLockReason::Statement))?;
+        }
+        result
+    }
+
+    /// Fails after a rollback of the own transaction, unless the other holders give way.
+    fn resolve(&self, setback: Setback) -> Result<(), Failure> {
+        match setback {
+            _ if self.is_in_turn() => {
+                self.roll_back()?;
+                self.locking.scope.set(Scope::Refused(setback));
+                // No client gets this failure.
+                Err(failures::conflict(None))
+            }
+            Setback::Row(_, holder) => Err(self.end_by_deadlock(holder)),
+            Setback::Unknown(_) => {
+                self.row_locks().overrule_others();
+                Ok(())
+            }
         }
     }
 
-    /// Rolls the transaction back. `holder` is any other one.
-    fn give_way(&self, setback: Setback, holder: LockOwner) -> Failure {
-        if !matches!(self.locking.scope.get(), Scope::Turn(_)) {
-            return self.end_by_deadlock(match setback {
-                Setback::Row(_, owner) => owner,
-                Setback::Unknown(_) => holder,
-            });
-        }
-
-        if let Err(failure) = self.roll_back() {
-            return failure;
-        }
-        // No client gets this failure.
-        self.locking.scope.set(Scope::Refused(setback));
-        failures::conflict(None)
+    const fn is_in_turn(&self) -> bool {
+        matches!(self.locking.scope.get(), Scope::Turn(_))
     }
 }

@@ -21,7 +21,7 @@ use dqlite_proto::{Code, Failure};
 use dqlite_store::rusqlite::Statement;
 use dqlite_store::{Counted, RowLock, Turn};
 
-use super::probe::{Probe, may_have_met_duplicate};
+use super::probe::{Probe, is_duplicate};
 use crate::session::execute::Executor;
 use crate::session::execute::step::Call;
 use crate::session::failures::{self, failure, is_about_data};
@@ -231,7 +231,10 @@ impl Executor<'_> {
             }
             StatementKind::Commit if log.has_changes() => self.prepare_commit(log, since)?,
             // The pages may be outdated, or have the rows of a statement that was undone.
-            StatementKind::Commit => self.open_without_rows(log)?,
+            StatementKind::Commit => {
+                self.check_locks()?;
+                self.open_without_rows(log)?;
+            }
             _ => {}
         }
 
@@ -291,13 +294,24 @@ impl Executor<'_> {
         }
 
         let before = self.session_counters();
-        let mut is_probed = false;
+        let mut has_met_duplicate = false;
         loop {
             self.take_turn(Turn::Write, since)?;
             self.resume_on_tip(log)?;
             let footprint = self.footprint(call.sql)?;
             if let Some(reason) = footprint.unloggable {
                 return Ok(Outcome::NeedsWholeLock(reason));
+            }
+
+            let must_probe = footprint.may_ignore || has_met_duplicate;
+            if must_probe {
+                match self.probe_in(log, &footprint, statement, call)? {
+                    Probe::NeedsWholeLock => {
+                        return Ok(Outcome::NeedsWholeLock(WholeLockReason::Probe));
+                    }
+                    Probe::Met(locks) if self.wait_if_held(&locks, since)? => continue,
+                    Probe::Met(_) => {}
+                }
             }
 
             let attempt = self.attempt(log, &footprint, statement, call)?;
@@ -317,24 +331,13 @@ impl Executor<'_> {
                     return Err(self.refuse_wait(holder));
                 }
                 self.wait_if_held(locks, since)?;
-                is_probed = false;
                 continue;
             }
 
-            if !is_probed && may_have_met_duplicate(&footprint, &attempt.result) {
-                let reset = &mut || self.replay_for_probe(log, before);
-                match self.probe(&footprint, statement, call, reset)? {
-                    Probe::Needless => {}
-                    Probe::NeedsWholeLock => {
-                        self.restore(before);
-                        return Ok(Outcome::NeedsWholeLock(WholeLockReason::Probe));
-                    }
-                    Probe::Met(locks) => {
-                        self.restore(before);
-                        is_probed = !self.wait_if_held(&locks, since)?;
-                        continue;
-                    }
-                }
+            if !must_probe && is_duplicate(&attempt.result) && self.has_rows_to_probe(&footprint) {
+                self.restore(before);
+                has_met_duplicate = true;
+                continue;
             }
 
             // The pages of a failed statement stay stale, so even `OR FAIL` keeps no row.
@@ -344,6 +347,26 @@ impl Executor<'_> {
             log.has_stale_pages = false;
             return Ok(Outcome::Parked);
         }
+    }
+
+    fn probe_in(
+        &self,
+        log: &mut Log,
+        footprint: &Arc<Footprint>,
+        statement: &mut Statement<'_>,
+        call: &Call<'_, '_>,
+    ) -> Result<Probe, Failure> {
+        let reopen = &mut || {
+            log.has_stale_pages = true;
+            self.resume_on_tip(log)
+        };
+        let probe = self.probe(footprint, statement, call, reopen);
+
+        // SQLite may still have the rows and the savepoint of the probe.
+        if probe.is_err() && self.in_transaction() {
+            log.has_stale_pages = true;
+        }
+        probe
     }
 
     /// Runs the statement on pages that continue the tip, and computes its locks.

@@ -3,8 +3,8 @@
 //! The hook does not show a duplicate. Let a worker delete a mark, while another client sets it
 //! with `ON CONFLICT DO NOTHING`. If that client did not wait, the mark would be lost.
 //!
-//! So the statement runs once more, without those rows. Its new rows are then inserted beside them
-//! with `OR REPLACE`, which shows the rows that they displace.
+//! So the statement first runs without those rows. Its new rows are then inserted beside them with
+//! `OR REPLACE`, which shows the rows that they displace. A savepoint undoes both steps.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -27,66 +27,63 @@ use crate::session::locking::watcher::Effects;
 const MAX_PROBED_ROWS: usize = 1000;
 
 pub(super) enum Probe {
-    /// Others have changed no row of the statement's tables. The pages are as before.
-    Needless,
-    /// The locks of the rows that the statement meets. It must run again, even if there are none.
+    /// The locks of the rows that the statement meets.
     Met(Vec<RowLock>),
     NeedsWholeLock,
 }
 
 /// PURE.
-pub(super) fn may_have_met_duplicate<T>(
-    footprint: &Footprint,
-    result: &Result<T, Failure>,
-) -> bool {
-    let duplicates = [
+pub(super) fn is_duplicate<T>(result: &Result<T, Failure>) -> bool {
+    let codes = [
         Code::CONSTRAINT_UNIQUE,
         Code::CONSTRAINT_PRIMARYKEY,
         Code::CONSTRAINT_ROWID,
     ];
-    footprint.may_ignore || (result.as_ref()).is_err_and(|it| duplicates.contains(&it.code))
+    result.as_ref().is_err_and(|it| codes.contains(&it.code))
 }
 
 impl Executor<'_> {
-    /// At most `limit` rows that others have updated or deleted in the tables of a statement.
-    pub(super) fn changed_by_others(&self, footprint: &Footprint, limit: usize) -> Vec<ChangedRow> {
-        let tables: Vec<&str> = footprint.written.iter().map(|it| &**it.name()).collect();
-        self.row_locks().changed_by_others(&tables, limit)
+    /// Returns true if others have updated or deleted rows in the tables of a statement.
+    pub(super) fn has_rows_to_probe(&self, footprint: &Footprint) -> bool {
+        !self.changed_by_others(footprint, 1).is_empty()
     }
 
-    /// `reset` gives SQLite a write transaction in the state before the statement. Its pages must
-    /// be discarded afterwards.
+    /// Call this in a write transaction, before the statement runs. Only a failure changes the
+    /// pages. `reopen` brings that transaction back, if `OR ROLLBACK` has ended it.
     pub(super) fn probe(
         &self,
         footprint: &Arc<Footprint>,
         statement: &mut Statement<'_>,
         call: &Call<'_, '_>,
-        reset: &mut dyn FnMut() -> Result<(), Failure>,
+        reopen: &mut dyn FnMut() -> Result<(), Failure>,
     ) -> Result<Probe, Failure> {
         let leaving = self.changed_by_others(footprint, MAX_PROBED_ROWS + 1);
         if leaving.is_empty() {
-            return Ok(Probe::Needless);
+            return Ok(Probe::Met(Vec::new()));
         }
-
-        // Each case with the whole lock discards the attempt, too.
-        reset()?;
         if leaving.len() > MAX_PROBED_ROWS {
             return Ok(Probe::NeedsWholeLock);
         }
-        let Some(made) = self.run_without(&leaving, footprint, statement, call)? else {
+
+        let made = self.undone(|| self.run_without(&leaving, footprint, statement, call))?;
+        if !self.in_transaction() {
+            reopen()?;
+        }
+        let Some(made) = made else {
             return Ok(Probe::NeedsWholeLock);
         };
 
-        reset()?;
         let insert_all = || {
             self.write_without_actions(|queries| {
                 let mut changes = made.changes.iter();
                 changes.try_for_each(|it| it.insert_new_row("REPLACE", queries))
             })
         };
-        let (inserted, effects) =
-            (self.locking.watcher).collect(footprint, MAX_LOG_BYTES, insert_all);
-        inserted?;
+        let effects = self.undone(|| {
+            let watcher = &self.locking.watcher;
+            let (inserted, effects) = watcher.collect(footprint, MAX_LOG_BYTES, insert_all);
+            inserted.map(|()| effects)
+        })?;
         if effects.gap.is_some() {
             return Ok(Probe::NeedsWholeLock);
         }
@@ -99,6 +96,28 @@ impl Executor<'_> {
             mode: LockMode::Share,
         };
         Ok(Probe::Met(met.map(lock).collect()))
+    }
+
+    /// At most `limit` rows that others have updated or deleted in the tables of a statement.
+    fn changed_by_others(&self, footprint: &Footprint, limit: usize) -> Vec<ChangedRow> {
+        let tables: Vec<&str> = footprint.written.iter().map(|it| &**it.name()).collect();
+        self.row_locks().changed_by_others(&tables, limit)
+    }
+
+    /// Lets `work` write, and undoes that unless it fails.
+    fn undone<T>(&self, work: impl FnOnce() -> Result<T, Failure>) -> Result<T, Failure> {
+        let run = |sql| self.with_queries(|queries| queries.run(sql, []));
+        let counters = self.session_counters();
+
+        run("SAVEPOINT dqlite_probe")?;
+        let result = self.feed.without_log(work);
+        self.restore(counters);
+
+        if result.is_ok() && self.in_transaction() {
+            run("ROLLBACK TO dqlite_probe")?;
+            run("RELEASE dqlite_probe")?;
+        }
+        result
     }
 
     /// What the statement does without these rows. `None` if that cannot be known.
@@ -130,7 +149,7 @@ impl Executor<'_> {
         let mut silent = Call::new(call.sql, call.write, call.params, output, &mut buffer);
         let step = || {
             self.functions
-                .without_calls(|| self.run_with_feed(statement, &mut silent))
+                .without_calls(|| self.step_under_lock(statement, &mut silent))
         };
         let (result, effects) = self.locking.watcher.collect(footprint, MAX_LOG_BYTES, step);
 
@@ -152,15 +171,10 @@ impl Executor<'_> {
         }
     }
 
-    /// The feed must see these rows too, or it would report them with the next statement.
     fn write_without_actions(
         &self,
-        mut write: impl FnMut(&mut Queries<'_>) -> rusqlite::Result<()>,
+        write: impl FnOnce(&mut Queries<'_>) -> rusqlite::Result<()>,
     ) -> Result<(), Failure> {
-        let with_feed = || {
-            self.feed
-                .run(&self.functions, "", || self.with_queries(&mut write))
-        };
-        self.connection.without_actions(with_feed)
+        self.connection.without_actions(|| self.with_queries(write))
     }
 }

@@ -11,7 +11,6 @@ use dqlite_proto::sql::quote_identifier;
 use dqlite_proto::{Code, Failure};
 use dqlite_store::Turn;
 
-use super::SessionCounters;
 use crate::session::execute::Executor;
 use crate::session::failures::{self, failure, is_about_data};
 use crate::session::locking::log::{Log, Logged, Step};
@@ -21,22 +20,11 @@ impl Executor<'_> {
     /// Gives SQLite a write transaction on the tip, with the rows of the log. The connection has
     /// the write lock.
     pub(super) fn resume_on_tip(&self, log: &mut Log) -> Result<(), Failure> {
+        self.check_locks()?;
         if !log.has_stale_pages && self.connection.continues_tip() {
             return Ok(());
         }
         self.replay(log)
-    }
-
-    /// Undoes all since the last logged statement. The caller will spoil the new pages.
-    pub(super) fn replay_for_probe(
-        &self,
-        log: &mut Log,
-        counters: SessionCounters,
-    ) -> Result<(), Failure> {
-        self.restore(counters);
-        let replayed = self.replay(log);
-        log.has_stale_pages = true;
-        replayed
     }
 
     /// Lets the next query see all commits, and the rows of the log. It needs no lock for that.
@@ -45,6 +33,7 @@ impl Executor<'_> {
         log: &mut Log,
         since: Instant,
     ) -> Result<(), Failure> {
+        self.check_locks()?;
         if !log.has_stale_pages && self.connection.has_all_commits() {
             return Ok(());
         }
@@ -74,7 +63,7 @@ impl Executor<'_> {
         // The private pages were too many. Those of the lock's holder have other limits.
         self.open_without_rows(log)?;
         self.take_turn(Turn::Write, since)?;
-        self.replay(log)?;
+        self.resume_on_tip(log)?;
         self.connection.park();
         Ok(())
     }
@@ -134,6 +123,9 @@ impl Executor<'_> {
                 Ok(())
             }
             Err(failure) if failure.code == Code::INTERNAL => {
+                // A replay on private pages can meet the commit that has made the locks void.
+                self.check_locks()?;
+
                 add(&self.locking.counters.failed_replays, 1);
                 tracing::error!("{}", failure.message);
                 self.roll_back()?;
