@@ -13,7 +13,7 @@
 //! The last rule keeps a stream of transactions from starving the whole lock. It counts only older
 //! waits, so a stream of immediate transactions cannot starve the others either.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::mem;
 use std::ops::Range;
 use std::sync::Arc;
@@ -24,12 +24,15 @@ use std::time::Instant;
 use crate::invariant::invariant;
 use crate::value::StoredValue;
 
+/// The capacity that an empty table keeps.
+const KEPT_GRANTS: usize = 256;
+
 /// A connection, or an operation on a whole database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LockOwner(u64);
 
 /// PostgreSQL's modes of row locks, the weakest first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum LockMode {
     /// Keeps others from deleting the row, and from changing its keys.
     KeyShare,
@@ -45,7 +48,7 @@ pub enum LockMode {
 }
 
 /// The lock of a row or of a unique key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct RowLock {
     /// A hash. Equal hashes of different rows only cause a needless wait.
     pub name: u64,
@@ -335,8 +338,8 @@ impl LockTable {
             return Ok(());
         };
         // This comes before the search. It may end a wait for a lock that is no longer needed.
-        let mut earlier = locks[..place].to_vec();
-        earlier.retain(|it| it.mode != LockMode::NewRowid);
+        let (mut earlier, mut seen) = (locks[..place].to_vec(), HashSet::new());
+        earlier.retain(|it| it.mode != LockMode::NewRowid && seen.insert(*it));
         self.replace_provisional(owner, &earlier);
 
         let wanted = locks[place];
@@ -469,9 +472,6 @@ impl LockTable {
         }
     }
 }
-
-/// The capacity that an empty table keeps.
-const KEPT_GRANTS: usize = 256;
 
 impl Grant {
     const fn of(owner: LockOwner, lock: RowLock, is_kept: bool) -> Self {

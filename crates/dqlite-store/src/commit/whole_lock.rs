@@ -1,7 +1,7 @@
 //! The two ways to get the write lock beside transactions that have [locked rows](super::row_locks).
 //!
 //! Such a transaction needs the write lock for each write, and for its commit. So nobody may simply
-//! keep the write lock between requests: he might need a locked row next, whose holder could then
+//! keep the write lock between requests: its owner might need a locked row next, whose holder could then
 //! never end.
 //!
 //! * The *whole lock* is the write lock at a time when no other holder of rows can go on. Its owner
@@ -49,6 +49,15 @@ pub(crate) struct GaveUp(pub(crate) Option<Obstacle>);
 impl Waiter<'_> {
     fn time_left(&self) -> Duration {
         self.wait.timeout.saturating_sub(self.wait.start.elapsed())
+    }
+
+    /// The wait, which `statement_timeout` may end earlier.
+    fn limited_wait(&self) -> TimedWait {
+        let limit = self.interrupt.time_limit().unwrap_or(Duration::MAX);
+        TimedWait {
+            timeout: self.wait.timeout.min(limit),
+            ..self.wait
+        }
     }
 }
 
@@ -101,7 +110,13 @@ impl WriteLock {
     /// Waits until the owner has the row for which it has queued.
     pub(crate) fn wait_for_row(&self, waiter: &Waiter<'_>) -> Result<(), GaveUp> {
         let waited = self.wait_for_goal(waiter);
-        self.change_rows(|rows| rows.end_wait(waiter.owner));
+        self.change_rows(|rows| {
+            rows.end_wait(waiter.owner);
+            // The row may have come just after the timeout.
+            if waited.is_err() {
+                rows.replace_provisional(waiter.owner, &[]);
+            }
+        });
         waited
     }
 
@@ -203,17 +218,6 @@ impl WriteLock {
                 wait.thread.unpark();
             }
         });
-    }
-}
-
-impl Waiter<'_> {
-    /// The wait, which `statement_timeout` may end earlier.
-    fn limited_wait(&self) -> TimedWait {
-        let limit = self.interrupt.time_limit().unwrap_or(Duration::MAX);
-        TimedWait {
-            timeout: self.wait.timeout.min(limit),
-            ..self.wait
-        }
     }
 }
 

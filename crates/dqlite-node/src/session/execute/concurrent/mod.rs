@@ -48,6 +48,7 @@ use dqlite_store::rusqlite::Statement;
 
 use super::step::Call;
 use super::{Attempt, Executor, Output};
+use crate::session::failures;
 use crate::session::history::{Basis, Observed, Run};
 use crate::session::plans::Choice;
 use crate::session::transaction::{Concurrent, Phase, SessionValues, Transaction};
@@ -169,6 +170,16 @@ impl Executor<'_> {
             self.take_write_lock(concurrent)?;
             self.commit_in_turn(statement, call)
         });
+
+        // The wait for a row follows a rollback. The history lets the client repeat its COMMIT.
+        let has_timed_out = committed.as_ref().is_err_and(|it| it.code == Code::BUSY);
+        if has_timed_out && !self.in_transaction() {
+            concurrent.phase = Phase::NeedsLock;
+            let begin = || self.connection.sqlite().execute_batch("BEGIN");
+            self.functions
+                .without_calls(begin)
+                .map_err(failures::of_sqlite)?;
+        }
 
         // Only a COMMIT that has not got the lock leaves the transaction as it was.
         if !self.in_transaction() || self.connection.continues_tip() {

@@ -8,7 +8,8 @@
 //! 4. If all are free, keep them, log the rows, and pass the write lock on.
 //! 5. Otherwise pass the write lock on, wait for the first held one, and begin at 1.
 //!
-//! The replay also undoes the attempt, so no savepoint is needed. A lone writer never replays.
+//! The replay also undoes the attempt, so no savepoint is needed. A lone writer replays only
+//! after a statement that has failed half-way.
 //!
 //! What a log cannot repeat takes the whole lock, and the transaction is then an ordinary one.
 //! [`WholeLockReason`] lists the cases.
@@ -398,11 +399,8 @@ impl Executor<'_> {
         {
             unloggable = unloggable.or(Some(WholeLockReason::DeferredViolation));
         }
-        if self
-            .within_limits(false, || Ok(log.reserve_memory(effects.bytes)))
-            .0
-            != Ok(true)
-        {
+        let (has_memory, _) = self.within_limits(false, || Ok(log.reserve_memory(effects.bytes)));
+        if has_memory != Ok(true) {
             unloggable = unloggable.or(Some(WholeLockReason::Size));
         }
 
