@@ -63,10 +63,10 @@ variance are built into nodes; upstream servers lack them, and NotSupportedError
 
 .. rubric:: Migrations
 
-The backend wraps Django's ``migrate`` command and its ``MigrationExecutor``, which changes nothing
-for other backends. A program that calls ``MigrationExecutor.migrate`` waits there for other runs,
-and its plan is made anew if they have changed the records. A plan that differs from that of its
-targets stays, and a migration of it raises ``OperationalError`` if another run has applied it.
+The backend wraps Django's ``migrate`` command and its ``MigrationExecutor``. Other backends take
+no lease. A program that calls ``MigrationExecutor.migrate`` waits there for other runs, and its
+plan is made anew if they have changed the records. A plan that differs from that of its targets
+stays, and a migration of it raises ``OperationalError`` if another run has applied it.
 
 The lease guards the statements of the migrated connection's cursors. It does not guard
 ``executescript()``, other threads or other databases. They do not commit with the record either.

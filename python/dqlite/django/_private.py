@@ -23,6 +23,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.core.handlers.asgi import ASGIHandler
 from django.core.handlers.base import BaseHandler
 from django.core.handlers.wsgi import WSGIHandler
+from django.core.management.commands import flush
 from django.core.management.commands.migrate import Command as MigrateCommand
 from django.db import connections
 from django.db.backends.base.creation import BaseDatabaseCreation
@@ -123,6 +124,12 @@ def wrap_migrations(
 
     for owner, name, wrapper in wrapped:
         _wrap(owner, name, wrapper)
+
+
+def wrap_signals_of_flush(wrapper: Wrapper) -> None:
+    """Wrap the function by which ``flush`` fills the emptied tables again. Call this once."""
+    _require(flush, "emit_post_migrate_signal")
+    _wrap(flush, "emit_post_migrate_signal", wrapper)
 
 
 def _wrap(owner: object, name: str, wrapper: Wrapper) -> None:

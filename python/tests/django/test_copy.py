@@ -59,6 +59,12 @@ def project(postgresql, server):
         yield project
 
 
+def refuses_changed_row(project, target, aliases):
+    target.execute("UPDATE store_installation SET id = 2")
+    assert "may be yours, in store_installation." in project.copy(aliases)
+    assert target.execute("UPDATE store_installation SET id = 1 WHERE id = 2").rowcount == 1
+
+
 def refuses_notes(project, target, aliases):
     """No model covers this table, and the copy would replace the row to which it refers."""
     target.execute("CREATE TABLE notes (kind int REFERENCES django_content_type ON DELETE CASCADE)")
@@ -76,12 +82,9 @@ def test_data_moves_in_and_back_and_a_failed_run_changes_nothing(project):
     assert "'empty' lacks the migration auth.0001" in project.copy("old empty")
     assert "they are one database" in project.copy("old same")
     swapped = project.copy("default old")
-    assert "'old' has rows that `migrate` does not" in swapped
+    assert "'old' has rows that may be yours" in swapped
     assert "flush" not in swapped
-    ours.execute("UPDATE store_installation SET name = 'mine'")
-    assert "does not make, in store_installation. If all rows" in project.copy(moving_in)
-    ours.execute("UPDATE store_installation SET name = 'first'")
-
+    refuses_changed_row(project, ours, moving_in)
     refuses_notes(project, ours, moving_in)
 
     old.execute("UPDATE store_thing SET price = 123456789012.3456, ratio = 'NaN' WHERE id = 10")
@@ -121,6 +124,7 @@ def test_data_moves_in_and_back_and_a_failed_run_changes_nothing(project):
         assert back.execute("SELECT count(*) FROM store_thing").fetchone() == (0,)
         ours.execute(f"UPDATE store_thing SET {column} = ? WHERE id = 1400", [before])
 
+    refuses_changed_row(project, back, moving_back)
     refuses_notes(project, back, moving_back)
 
     # This comes after the snapshot, too.
@@ -131,7 +135,12 @@ def test_data_moves_in_and_back_and_a_failed_run_changes_nothing(project):
     for table in "store_thing", "store_installation", "auth_permission":
         query = f"SELECT t::text FROM {table} t ORDER BY id"
         assert back.execute(query).fetchall() == old.execute(query).fetchall()
+    assert back.execute("SELECT to_regclass('_dqlite_migrated')").fetchone() == (None,)
 
-    # `flush` skips the unmanaged table, and makes content types that no migration knows.
-    flush = "call_command('flush', interactive=False)"
-    assert "does not make, in store_log. If all rows" in project.copy(moving_in, Checking=flush)
+    # After a rehearsal, the advice leads to the next copy. `flush` skips the unmanaged table.
+    flush = "call_command('flush', database='back', interactive=False)"
+    refusal = project.copy(moving_back, Checking=flush)
+    assert "may be yours, in store_log." in refusal
+    assert "flush --database back`, and then delete the rows of store_log" in refusal
+    back.execute("DELETE FROM store_log")
+    assert "'back' has the rows that 'default' had" in project.copy(moving_back)

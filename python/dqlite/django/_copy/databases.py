@@ -117,7 +117,7 @@ class Database(ABC):
 
     @abstractmethod
     def chunks(self, query: str, size: int) -> Iterator[list[Row]]:
-        """Run a query, and yield at most `size` rows at a time."""
+        """Run a query, and yield at most `size` rows at a time. It needs a transaction."""
 
     @abstractmethod
     def insert(self, table: str, columns: Sequence[str], rows: Sequence[Row]) -> None:
@@ -158,7 +158,7 @@ class PostgreSQL(Database):
             " AND a.attnum > 0 AND NOT a.attisdropped AND a.attgenerated = ''"
         ):
             found.setdefault(table, {})[column] = kind
-        return [Stored(*table) for table in found.items()]
+        return [Stored(name, found[name]) for name in found if not name.startswith(OWN_PREFIX)]
 
     def other_data(self) -> list[str]:
         found = self.execute(
@@ -225,8 +225,7 @@ class PostgreSQL(Database):
         return f"octet_length({self.quoted(column)}::text)"
 
     def chunks(self, query: str, size: int) -> Iterator[list[Row]]:
-        # WITH HOLD lets it work outside a transaction, too.
-        self.execute(f"DECLARE copied NO SCROLL CURSOR WITH HOLD FOR {query}")
+        self.execute(f"DECLARE copied NO SCROLL CURSOR FOR {query}")
         while rows := self.execute(f"FETCH {size} FROM copied"):
             yield rows
         self.execute("CLOSE copied")

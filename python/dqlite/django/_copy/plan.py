@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from django.apps import apps
@@ -17,23 +18,28 @@ from dqlite.django._copy.databases import Database, Stored
 from dqlite.django._copy.table import Column, Table
 from dqlite.django._copy.values import codec, kind_of, stored_field
 
+Pairs = Sequence[tuple[Table, Table]]
+"""Each table in the source and in the target."""
+
 _NAME_LIMIT: Final = 63
 """PostgreSQL's."""
 
 _SEARCH_INDEXES: Final = {"modelsearch.IndexEntry", "wagtailsearch.IndexEntry"}
 """They have text in SQLite and vectors in PostgreSQL, and neither gives the other."""
 
+_UNDER_ITS_ALIAS: Final = 'while it has the alias by which your site uses it, such as "default"'
+"""Routers go by the alias, and many data migrations write to the default one."""
+
 
 class Plan(NamedTuple):
     """What a copy does."""
 
-    tables: list[tuple[Table, Table]]
-    """Each in the source and in the target."""
+    tables: Pairs
     omitted: list[str]
     """What the source has beside them, and why it is not copied."""
 
 
-class Catalog:
+class _Catalog:
     """Finds the tables of a database by the names that models have for them."""
 
     def __init__(self, database: Database) -> None:
@@ -78,7 +84,7 @@ def check_migrations(source: str, target: str) -> None:
             more = f" and {len(lacking) - 1} more" if len(lacking) > 1 else ""
             text = (
                 f"{alias!r} lacks the migration {lacking[0]}{more}, which {other!r} has. Run "
-                "`manage.py migrate` with that database as the default one"
+                f"`manage.py migrate` on it, {_UNDER_ITS_ALIAS}"
             )
             raise CommandError(text)
 
@@ -92,11 +98,11 @@ def _pending_migrations(alias: str) -> set[str]:
 
 def make_plan(source: Database, target: Database) -> Plan:
     """Pair the tables that a model covers and that both databases have."""
-    in_source, in_target = Catalog(source), Catalog(target)
+    in_source, in_target = _Catalog(source), _Catalog(target)
     tables, omitted = [], source.other_data()
 
     uncovered = {table.name for table in in_source.tables} - {"django_migrations"}
-    for model in _models():
+    for model in _models(target):
         old, new = in_source.find(model), in_target.find(model)
         if old is None or old.name not in uncovered:
             continue
@@ -110,21 +116,24 @@ def make_plan(source: Database, target: Database) -> Plan:
         assert new is not None  # noqa: S101 - that is a reason to omit it
         both = [source.connection, target.connection]
         kinds = {field: kind_of(stored_field(field), both) for field in fields}
-        pair = table_in(source, model, old, kinds), table_in(target, model, new, kinds)
+        pair = _table_in(source, model, old, kinds), _table_in(target, model, new, kinds)
         tables.append(pair)
 
         others = old.columns.keys() - {column.name for column in pair[0].columns}
         omitted += [f"{old.name}.{name}: no field covers this column" for name in others]
 
     if not tables:
-        text = f"{source.alias!r} and {target.alias!r} have no table of a model in common"
+        text = (
+            f"{source.alias!r} and {target.alias!r} have no table of a model in common. Check "
+            "their settings, and that your routers let `migrate` create tables in the target"
+        )
         raise CommandError(text)
 
     omitted += [f"{name}: no model covers this table" for name in uncovered]
     return Plan(tables, sorted(omitted))
 
 
-def table_in(database: Database, model: Any, stored: Stored, kinds: dict[Any, str]) -> Table:
+def _table_in(database: Database, model: Any, stored: Stored, kinds: dict[Any, str]) -> Table:
     """Return a model's table in a database, with the columns of these fields."""
     columns = []
     for field, kind in kinds.items():
@@ -134,7 +143,7 @@ def table_in(database: Database, model: Any, stored: Stored, kinds: dict[Any, st
     return Table(database, model, stored.name, columns)
 
 
-def _models() -> list[Any]:
+def _models(target: Database) -> list[Any]:
     """Return the models with a table, parents first: a key from RunSQL may not be deferrable."""
     found = [it for it in apps.get_models(include_auto_created=True) if not it._meta.proxy]
     ordered, waiting = [], set(found)
@@ -150,9 +159,21 @@ def _models() -> list[Any]:
     for model in found:
         add(model)
 
-    # The first model of a table counts, and an unmanaged one may have only some of its columns.
-    managed = {model._meta.db_table for model in found if model._meta.managed}
-    return [it for it in ordered if it._meta.managed or it._meta.db_table not in managed]
+    # Models may share the name of a table: an unmanaged one may have only some of its columns, and
+    # a router may keep one in another database. That of the target's `migrate` counts.
+    managed = {model._meta.db_table for model in found if _is_managed(model, target)}
+    return [it for it in ordered if _is_managed(it, target) or it._meta.db_table not in managed]
+
+
+def _is_managed(model: Any, target: Database) -> bool:
+    """Return whether `migrate` makes this model's table in the target.
+
+    Never ask about the source. It has another alias during the copy, which no router knows.
+    """
+    options = model._meta
+    return options.can_migrate(target.connection) and router.allow_migrate_model(
+        target.alias, model
+    )
 
 
 def _fields(model: Any, source: Database) -> list[Any]:
@@ -165,13 +186,14 @@ def _fields(model: Any, source: Database) -> list[Any]:
 
 
 def _reason_to_omit(
-    model: Any, fields: list[Any], *sides: tuple[Database, Stored | None]
+    model: Any, fields: list[Any], old: tuple[Database, Stored], new: tuple[Database, Stored | None]
 ) -> str | None:
     """Return why a table is left out. Raise if `migrate` should have made what is missing."""
     if model._meta.label in _SEARCH_INDEXES:
         return "a search index, whose model depends on the database; build it again"
 
-    for database, stored in sides:
+    target, _ = new
+    for database, stored in old, new:
         alias, options = database.alias, model._meta
 
         if stored is None:
@@ -181,14 +203,15 @@ def _reason_to_omit(
         else:
             continue
 
-        if not (
-            options.can_migrate(database.connection) and router.allow_migrate_model(alias, model)
-        ):
-            return f"{alias!r} lacks {lacking}, and `migrate` does not manage {options.label} there"
+        if not _is_managed(model, target):
+            return (
+                f"{alias!r} lacks {lacking}, and `migrate` does not manage {options.label} in "
+                f"{target.alias!r}"
+            )
 
         text = (
-            f"{alias!r} lacks {lacking} of {options.label}. Run `manage.py makemigrations` and "
-            "`manage.py migrate --run-syncdb`, with that database as the default one"
+            f"{alias!r} lacks {lacking} of {options.label}. Run `manage.py makemigrations`, and "
+            f"then `manage.py migrate --run-syncdb` on that database, {_UNDER_ITS_ALIAS}"
         )
         raise CommandError(text)
 

@@ -7,7 +7,7 @@ the comparison. So wherever a run fails or is killed, the target has all rows or
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from time import monotonic
 from typing import Final
 
@@ -16,13 +16,13 @@ from django.db import Error
 
 from dqlite.django._copy.comparison import Checksum, checksum_of, difference
 from dqlite.django._copy.databases import Database, PostgreSQL, SQLite, new_connection, opened
-from dqlite.django._copy.migrated_rows import MigratedRows
-from dqlite.django._copy.plan import check_migrations, make_plan, refuse_one_database
+from dqlite.django._copy.plan import Pairs, check_migrations, make_plan, refuse_one_database
 from dqlite.django._copy.table import Table
 from dqlite.django._copy.unfit_numbers import refuse_unfit_numbers
+from dqlite.django._copy.users_rows import refuse_other_rows, refuse_references
+from dqlite.django._migrations import made_rows
 
 Say = Callable[[str], object]
-Pairs = Sequence[tuple[Table, Table]]
 
 _PROGRESS_PAUSE_S: Final = 5.0
 
@@ -38,6 +38,7 @@ def copy(source_alias: str, target_alias: str, say: Say, warn: Say) -> None:
             check_migrations(source_alias, target_alias)
             plan = make_plan(source, target)
             summary = _fill(source, target, plan.tables, say)
+            made_rows.forget(target.connection)
         except (CommandError, Error) as error:
             text = (
                 f"cannot copy {source_alias!r} to {target_alias!r}: {str(error).strip()}\n"
@@ -66,17 +67,17 @@ def _fill(source: Database, target: Database, pairs: Pairs, say: Say) -> str:
         _continue_sequences(pairs)
         return f"{target.alias!r} already has the same rows as {source.alias!r}."
 
-    # The first check may take longer than a transaction may be idle. The second one is quick, and
-    # sees what others have written before the lock.
-    names = [new.name for _, new in pairs]
-    migrated = MigratedRows([new for _, new in pairs], [old for old, _ in pairs])
-    migrated.refuse_others()
+    # The first check comes before the lock, which with swapped aliases would stop a live site.
+    refuse_other_rows(source, target, pairs)
     source.begin_snapshot([old.name for old, _ in pairs])
     if isinstance(source, PostgreSQL) and isinstance(target, SQLite):
         refuse_unfit_numbers([old for old, _ in pairs])
+
+    # The second one sees what others have written meanwhile.
+    names = [new.name for _, new in pairs]
     target.begin_writing(names)
-    migrated.refuse_others()
-    _refuse_references(target, names)
+    refuse_other_rows(source, target, pairs)
+    refuse_references(target, names)
 
     counts = [old.count() for old, _ in pairs]
     with target.without_triggers(names):
@@ -132,17 +133,6 @@ def _is_copied(source: Database, target: Database, pairs: Pairs) -> bool:
     source.execute("ROLLBACK")
     target.execute("ROLLBACK")
     return False
-
-
-def _refuse_references(target: Database, names: Sequence[str]) -> None:
-    """Protect the rows of other tables: a cascade would delete them, or their ids would mislead."""
-    for table in target.referring_tables(names):
-        if target.execute(f"SELECT 1 FROM {table} LIMIT 1"):
-            text = (
-                f"{target.alias!r} has rows in {table}, which is not copied, but refers to a table "
-                "that is. Move these rows elsewhere until the copy is done"
-            )
-            raise CommandError(text)
 
 
 def _copy_rows(old: Table, new: Table, progress: _Progress) -> Checksum:

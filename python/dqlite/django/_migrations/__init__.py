@@ -1,1 +1,1 @@
-"""Runs Django's migrations under a lease, and without the default timeout."""
+"""Runs Django's migrations under a lease, without the default timeout, and records their rows."""

@@ -3,7 +3,7 @@
 
 Django tells a backend neither when ``migrate`` ends nor which migration it applies, and a command
 of our own would need an entry in INSTALLED_APPS. So `install` wraps the functions below, and no
-other module does. For other backends, the wrappers only call the original.
+other module does. For other backends, the wrappers at most record the rows that a run makes.
 
 | function | its wrapper |
 |---|---|
@@ -11,6 +11,7 @@ other module does. For other backends, the wrappers only call the original.
 | ``MigrationExecutor.migrate`` | takes the lease if the caller has none, and then plans again |
 | ``post_migrate.send`` | takes the lease if the caller has none |
 | ``apply_migration``, ``unapply_migration`` | commits the migration together with its record |
+| ``handle`` of ``migrate``, the signals of ``flush`` | records the rows; see `made_rows` |
 
 A caller has no lease if it is a command with a ``handle`` of its own, or if Django has loaded this
 backend only inside ``handle``, as ``call_command`` can for a second database.
@@ -23,11 +24,13 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
 from typing import Any, Final
 
+from django.apps import apps
 from django.db import DEFAULT_DB_ALIAS, OperationalError, connections
 from django.db.migrations.operations.base import OperationCategory
 
 from dqlite._core.coordination.migration_lease import Say, say_on_stderr
 from dqlite.django import _private
+from dqlite.django._migrations import made_rows
 from dqlite.django._migrations.state import MigrationState
 from dqlite.django.schema import migration_transaction
 
@@ -48,6 +51,7 @@ def install() -> None:
         apply=partial(_run_migration, is_backwards=False),
         unapply=partial(_run_migration, is_backwards=True),
     )
+    _private.wrap_signals_of_flush(_send_signals_of_flush)
 
 
 def _handle(original: Any, command: Any, *args: Any, **options: Any) -> Any:
@@ -55,8 +59,36 @@ def _handle(original: Any, command: Any, *args: Any, **options: Any) -> Any:
     if only_reports and not options.get("prune"):
         return original(command, *args, **options)
 
-    with _lease(connections[options.get("database", DEFAULT_DB_ALIAS)], command.stderr.write):
-        return original(command, *args, **options)
+    # The lease comes first. Before it, the rows of another machine's run would be the user's.
+    connection = connections[options.get("database", DEFAULT_DB_ALIAS)]
+    with _lease(connection, command.stderr.write):
+        recording = made_rows.recording_migrate if _may_become_target(connection) else nullcontext
+        with recording(connection):
+            return original(command, *args, **options)
+
+
+def _send_signals_of_flush(
+    original: Any, verbosity: int, interactive: bool, alias: str, **named: Any
+) -> Any:
+    connection = connections[alias]
+    recording = made_rows.recording_flush if _may_become_target(connection) else nullcontext
+    with recording(connection):
+        return original(verbosity, interactive, alias, **named)
+
+
+def _may_become_target(connection: Any) -> bool:
+    """Return whether to record the rows of this database for ``dqlite_copy``."""
+    if _private.is_testing():  # a test run may flush after each test
+        return False
+
+    # Another backend's database gets a table of ours only if the project has the command.
+    is_ours = _migrations_of(connection) is not None
+    is_supported = connection.vendor in {"postgresql", "sqlite"}
+    if not is_ours and not (is_supported and apps.is_installed("dqlite.django")):
+        return False
+
+    # In PostgreSQL, an error of the recording would end the caller's transaction.
+    return connection.get_autocommit()
 
 
 def _migrate(

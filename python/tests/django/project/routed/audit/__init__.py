@@ -1,0 +1,1 @@
+"""The application of the alias `logs`. It has no migrations."""

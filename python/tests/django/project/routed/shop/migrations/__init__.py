@@ -1,0 +1,1 @@
+"""The first migration makes rows, and the second one can fail."""
