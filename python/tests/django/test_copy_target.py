@@ -144,6 +144,15 @@ def test_migrate_without_work_does_not_claim_the_rows_of_a_running_site(project,
     assert "may be yours, in entries." in project.manage(COPY)
 
 
+def test_swapped_aliases_get_no_advice_that_deletes_rows(project, tmp_path):
+    project.manage("migrate")
+    change(tmp_path / "old.db", "DELETE FROM shop_plan_includes; DELETE FROM shop_plan")
+
+    refusal = project.manage("dqlite_copy default old")  # the new database has more rows
+    assert "Check that the source comes first" in refusal
+    assert "flush" not in refusal
+
+
 def test_each_alias_of_a_router_gets_all_columns_or_an_error(project, tmp_path):
     project.manage("migrate")
     project.manage("migrate --database logs --run-syncdb")

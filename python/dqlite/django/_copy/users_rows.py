@@ -33,14 +33,19 @@ def refuse_other_rows(source: Database, target: Database, pairs: Pairs) -> None:
 
 
 def _advice(source: Database, target: Database, pairs: Pairs, tables: Sequence[str]) -> str:
-    in_source, in_target = sum(old.count() for old, _ in pairs), sum(it.count() for _, it in pairs)
+    """Offer no command that deletes the real data of a user who has swapped the aliases."""
     start_anew = f"{target.alias!r} a new database, and run `manage.py migrate` on it"
+    check_order = f"Check that the source comes first. If it does, give {start_anew}"
 
-    # Offer no command that deletes the real data of a user who has swapped the aliases.
+    if not any(made_rows.with_other_rows(source.connection, [old.name for old, _ in pairs])):
+        return f"The source {source.alias!r} has only the rows of `migrate`. {check_order}"
+
+    in_source = sum(old.count() for old, _ in pairs)
+    in_target = sum(new.count() for _, new in pairs)
     if in_target > in_source:
         return (
             f"The target has {in_target:,} rows, and the source {source.alias!r} only "
-            f"{in_source:,}. Check that the source comes first. If it does, give {start_anew}"
+            f"{in_source:,}. {check_order}"
         )
 
     emptying = f"run `manage.py flush --database {target.alias}`"
