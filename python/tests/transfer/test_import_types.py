@@ -20,17 +20,24 @@ from dqlite._node.diagnostics import executable
 
 TOKEN = "6f1c2a9e-0b7d-4c55-9a31-2d8e4f6a7b10"
 DIGITS = TOKEN.replace("-", "")
-# The layouts in which Django, peewee and a person write the statement.
-DJANGO = 'CREATE TABLE "{}" ("id" integer NOT NULL PRIMARY KEY AUTOINCREMENT, "v" {} NULL)'
-PEEWEE = 'CREATE TABLE "{}" ("id" INTEGER NOT NULL PRIMARY KEY, "v" {})'
 PLAIN = "CREATE TABLE {} (id INTEGER PRIMARY KEY, v {})"
+DJANGO = f"CREATE TABLE IF NOT EXISTS django_migrations (name); {PLAIN}"
+# peewee lays its statements out as Django does.
+PEEWEE = 'CREATE TABLE "{}" ("id" INTEGER NOT NULL PRIMARY KEY, "v" {})'
 
 
 @pytest.fixture
 def sql(url):
-    """Runs a statement, and returns its rows as they are stored."""
+    """Runs statements, and returns the rows of the last as they are stored."""
     with dqlite.connect(url, types="raw") as conn:
-        yield lambda text, *values: [tuple(row) for row in conn.fetch(text, values)]
+
+        def run(text, *values):
+            *earlier, last = text.split("; ")
+            for statement in earlier:
+                conn.execute(statement)
+            return [tuple(row) for row in conn.fetch(last, values)]
+
+        yield run
 
 
 @pytest.fixture
@@ -81,6 +88,7 @@ COLUMNS = {
         ["NaN", "Infinity", "1234567890123.4375", "0.12345678901234567891", "1234567890123456"],
     ),
     "blob": (PLAIN, "BLOB", {r"\x00ff": b"\0\xff", r"\x": b"", "0a": b"\n"}, ["word", TOKEN]),
+    "bytea": (PLAIN, "BYTEA", {r"\x00ff": b"\0\xff"}, ["word"]),
     "date": (
         PLAIN,
         "DATE",
@@ -115,16 +123,8 @@ COLUMNS = {
     "datetime of Django": (
         DJANGO,
         "DATETIME_CHAR",
-        dict.fromkeys(
-            [
-                *("2026-03-01 09:30:00+00", "2026-03-01 15:00:00+05:30", "2026-03-01T09:30:00Z"),
-                *("2026-03-01 09:30:00.000000", "2026-03-01 09:30:00 UTC", "01.03.2026 09:30"),
-                "2026-03-01 10:30:00 +0100",
-            ],
-            "2026-03-01 09:30:00",
-        )
-        | {"2026-03-01 00:00:00.12+01": "2026-02-28 23:00:00.120000"},
-        ["1700000000", "2026-03-01 09:30:00.1234567", "0001-01-01 00:00:00+01"],
+        dict.fromkeys(["2026-03-01T09:30:00.000000", "01.03.2026 09:30"], "2026-03-01 09:30:00"),
+        ["1700000000", "2026-03-01 09:30:00.1234567", "2026-03-01 09:30:00+00"],
     ),
     "datetime of peewee": (
         PEEWEE,
@@ -197,8 +197,48 @@ def test_char_32_keeps_hyphens_if_its_rows_have_them(sql, load):
     assert sql("SELECT v FROM t") == [(TOKEN,), (TOKEN,)]
 
 
-@pytest.mark.parametrize("dialect", ["sqlite+dqlite", "dqlite"])
-def test_sqlalchemy_finds_the_rows_of_postgresql(load, server, database, dialect):
+@pytest.mark.parametrize(("zone", "hour"), [("UTC", "09"), ("Europe/Berlin", "11")])
+def test_offsets_need_the_zone_of_djangos_times(sql, load, zone, hour):
+    sql(DJANGO.format("t", "DATETIME_CHAR"))
+    times = ["09:30:00+00", "15:00:00+05:30", "09:30:00Z", "09:30:00 UTC", "10:30:00 +0100"]
+    done = load("t.csv", numbered([f"2026-07-01 {time}" for time in times]))
+    assert done.returncode == 2
+    assert "line 2, column v" in done.stderr
+    assert "--time-zone" in done.stderr
+
+    assert load("t.csv", None, "--time-zone", zone).returncode == 0
+    assert sql("SELECT v FROM t") == [(f"2026-07-01 {hour}:30:00",)] * len(times)
+
+
+def test_time_zone_reaches_the_ends_of_the_calendar(sql, load):
+    sql(DJANGO.format("t", "datetime"))
+    times = ["9999-12-31 23:59:59+00", "0001-01-01 00:00:00+01"]
+    load("t.csv", numbered(times), "--time-zone=UTC", "--on-bad-row=skip")
+    assert sql("SELECT v FROM t") == [("9999-12-31 23:59:59",)]
+
+
+@pytest.mark.parametrize(
+    ("stored", "written", "expected"),
+    [
+        ("2020-01-01 00:00:00.000000", "2026-03-01 09:30:00", ["2026-03-01 09:30:00.000000"]),
+        ("2020-01-01 00:00:00.123456", "2026-03-01 09:30:00", ["2026-03-01 09:30:00"]),
+        ("2020-01-01 00:00:00", "2026-03-01 09:30:00+01", []),
+        ("2020-01-01 00:00:00+00:00", "2026-03-01 09:30:00+01", ["2026-03-01 09:30:00+01:00"]),
+    ],
+)
+def test_rows_show_how_a_column_spells_times(sql, load, stored, written, expected):
+    sql(PLAIN.format("t", "DATETIME"))
+    sql("INSERT INTO t VALUES (1, ?)", stored)
+    done = load("t.csv", numbered([written]))
+    assert ("--time-zone" in done.stderr) == (not expected)
+    assert [v for (v,) in sql("SELECT v FROM t WHERE id > 1")] == expected
+
+
+@pytest.mark.parametrize(
+    ("dialect", "options"), [("sqlite+dqlite", ["--time-zone=UTC"]), ("dqlite", [])]
+)
+def test_sqlalchemy_finds_the_rows_of_postgresql(sql, load, url, dialect, options):
+    sql("CREATE TABLE alembic_version (version_num)")
     values = {
         "paid": (sa.Boolean, "f", False),
         "day": (sa.Date, "2026-03-01", dt.date(2026, 3, 1)),
@@ -213,10 +253,11 @@ def test_sqlalchemy_finds_the_rows_of_postgresql(load, server, database, dialect
         "data": (sa.LargeBinary, r"\x00ff", b"\0\xff"),
     }
     table = sa.Table("t", sa.MetaData(), *(sa.Column(name, it[0]) for name, it in values.items()))
-    engine = sa.create_engine(f"{dialect}://{server.address}/{database}", poolclass=sa.NullPool)
+    engine = sa.create_engine(f"{dialect}://{url.rpartition('://')[2]}", poolclass=sa.NullPool)
     table.create(engine)
 
-    done = load("t.csv", f"{','.join(values)}\n{','.join(it[1] for it in values.values())}\n")
+    content = f"{','.join(values)}\n{','.join(it[1] for it in values.values())}\n"
+    done = load("t.csv", content, *options)
     assert done.returncode == 0, done.stderr
     with engine.connect() as db:
         for name, (_, _, value) in values.items():
@@ -226,7 +267,7 @@ def test_sqlalchemy_finds_the_rows_of_postgresql(load, server, database, dialect
 def test_text_format_of_postgresql_keeps_its_values(sql, load):
     sql("CREATE TABLE t (paid BOOL, data BLOB, note TEXT, blank TEXT NOT NULL)")
     rows = [["t", r"\\x00ff", r'"a\tb\\N\b\f\v', ""], [r"\N", r"\N", r"\\N", ""]]
-    rows += [["f", r"\\x", "'=1", ""], ["f", r"\N", '"quoted"', ""]]
+    rows += [["f", r"\\x", "'=1", ""], ["f", r"\N", '"quoted"', ""], ["", "", "", ""]]
     done = load("t.tsv", "".join("\t".join(row) + "\n" for row in rows), "--no-header")
     assert done.returncode == 0, done.stderr
     assert sql("SELECT * FROM t") == [
@@ -237,34 +278,102 @@ def test_text_format_of_postgresql_keeps_its_values(sql, load):
     ]
 
 
+@pytest.mark.parametrize(
+    ("content", "options", "of_postgresql", "of_tsv"),
+    [
+        ("1\t\t0\n", ["--no-header"], "", None),
+        ("id\tv\tpaid\n1\t\tf\n", [], "", None),
+        ('1\t"a"\tf\n', ["--no-header"], '"a"', "a"),
+    ],
+)
+def test_text_format_without_a_null_must_be_named(  # noqa: PLR0917
+    sql, load, content, options, of_postgresql, of_tsv
+):
+    sql("CREATE TABLE t (id INTEGER, v TEXT, paid BOOL)")
+    done = load("t.tsv", content, *options)
+    assert f"line {content.count(chr(10))}, column v" in done.stderr
+
+    for way_out in "--format postgresql", "--quotes on":
+        assert way_out in done.stderr
+        assert load("t.tsv", None, *options, *way_out.split()).returncode == 0
+    assert sql("SELECT v FROM t") == [(of_postgresql,), (of_tsv,)]
+
+
+def test_empty_number_excludes_the_text_format(sql, load):
+    sql("CREATE TABLE t (id INTEGER, v TEXT, paid BOOL)")
+    assert load("t.tsv", "\t\tf\n", "--no-header").returncode == 0
+    assert sql("SELECT * FROM t") == [(None, None, 0)]
+
+
 ODD = [
     *("t", "maybe", "", " ", r"\N", "01/02/2024", "2024-01-02T03:04:05+02:00", "2024-01-02 03:04"),
     *(TOKEN, "a,b", 'a"', "a\tb\nc", "=1", "'=1", "Inf", "-inf", "NaN", "1,5", "9:30", None),
     *(0, 1, 2, -1, 1.125, 0.1 + 0.2, 1e20, math.inf, -math.inf, 20240102, 1_700_000_000),
-    2**62,
+    *(2**62, "12", "007", "1 000", "May 1, 2024"),
 ]
 TYPES = [
     *("BOOL", "BOOLEAN", "integer", "real", "decimal", "BLOB", "DATE", "DATE_CHAR", "time"),
-    *("datetime", "DATETIME_CHAR", "char(32)", "UUID", "TEXT"),
+    *("datetime", "DATETIME_CHAR", "char(32)", "UUID", "TEXT", "", "JSON", "BYTEA", "LONGBLOB"),
 ]
 
 
-@pytest.mark.parametrize("key", ["NOT NULL PRIMARY KEY", ""], ids=["Django", "other"])
+@pytest.mark.parametrize("beside", ["django_migrations", "alembic_version", "other"])
 @pytest.mark.parametrize("format", ["csv", "tsv", "jsonl"])
-def test_export_returns_values_that_do_not_fit(sql, url, tmp_path, key, format):
+def test_export_returns_values_that_do_not_fit(sql, url, tmp_path, beside, format):
+    sql(f"CREATE TABLE {beside} (name)")
     columns = ", ".join(f'"c{at}" {declared}' for at, declared in enumerate(TYPES))
     for table in "old", "new":
-        sql(f'CREATE TABLE "{table}" ("id" integer {key}, {columns})')
+        sql(f'CREATE TABLE "{table}" ("id" integer, {columns})')
     for number, value in enumerate(ODD):
         sql(f"INSERT INTO old VALUES (?{', ?' * len(TYPES)})", number, *[value] * len(TYPES))
-    # Only JSON tells an empty text from an empty blob.
-    sql("UPDATE old SET c5 = x'00ff' WHERE c5 = ''")
+    # Only JSON tells these texts from an empty blob and a number.
+    sql("UPDATE old SET c5 = x'00ff', c16 = x'12', c17 = x'' WHERE c5 IN ('', '12')")
 
     file = tmp_path / f"new.{format}"
     transfer.export(url, file, table="old")
     transfer.import_file(file, url)
     for old, new in zip(sql("SELECT * FROM old"), sql("SELECT * FROM new"), strict=True):
         assert repr(new) == repr(old)
+
+
+@pytest.mark.parametrize(
+    ("declared", "value"),
+    [
+        *(("REAL", "1,5"), ("DATE", "May 1, 2024"), ("", "1,5"), ("BLOB", ""), ("BLOB", "12")),
+        *(("REAL", b"\x12"), ("TEXT", b"\xff"), ("UUID", uuid.UUID(TOKEN).bytes), ("", b"")),
+    ],
+)
+def test_export_refuses_what_only_json_returns(sql, url, tmp_path, declared, value):
+    sql(PLAIN.format("t", declared))
+    sql("INSERT INTO t VALUES (1, NULL), (2, ?)", value)
+    with pytest.raises(dqlite.Error, match=r"row 2, column v .* --format jsonl"):
+        transfer.export(url, tmp_path / "t.csv", table="t")
+    assert not (tmp_path / "t.csv").exists()
+
+    transfer.export(url, tmp_path / "t.jsonl", table="t")
+    sql("DELETE FROM t")
+    transfer.import_file(tmp_path / "t.jsonl", url)
+    assert sql("SELECT v FROM t") == [(None,), (value,)]
+
+
+def test_export_keeps_the_only_copy_of_deleted_rows(sql, url, tmp_path):
+    sql(PLAIN.format("t", "TEXT"))
+    sql("INSERT INTO t VALUES (1, x'ff')")
+    transfer.export(url, tmp_path / "t.csv", query="DELETE FROM t RETURNING *")
+    assert (tmp_path / "t.csv").read_text() == "id,v\n1,ff\n"
+
+
+@pytest.mark.parametrize(
+    ("create", "declared", "value"),
+    [(DJANGO, "datetime", "2026-03-01T09:30:00"), (PLAIN, "CHAR(32)", TOKEN)],
+)
+def test_export_of_a_query_keeps_spellings(sql, url, tmp_path, create, declared, value):  # noqa: PLR0917
+    sql(create.format("t", declared))
+    sql("INSERT INTO t VALUES (1, ?)", value)
+    transfer.export(url, tmp_path / "t.csv", query="SELECT * FROM t")
+    sql("DELETE FROM t")
+    transfer.import_file(tmp_path / "t.csv", url)
+    assert sql("SELECT v FROM t") == [(value,)]
 
 
 def test_export_of_a_query_returns_values_that_do_not_fit(sql, url, tmp_path):
@@ -302,7 +411,7 @@ def test_export_of_another_table_is_converted(sql, url, tmp_path):
     sql(DJANGO.format("new", "DATETIME_CHAR"))
     sql("INSERT INTO old VALUES (1, '2026-03-01 10:30:00+01:00')")
     transfer.export(url, tmp_path / "new.csv", table="old")
-    transfer.import_file(tmp_path / "new.csv", url)
+    transfer.import_file(tmp_path / "new.csv", url, time_zone="UTC")
     assert sql("SELECT v FROM new") == [("2026-03-01 09:30:00",)]
 
 

@@ -5,13 +5,17 @@
 //! marks the values that an import must leave alone.
 
 pub(crate) mod declared;
+pub(crate) mod numbers;
 mod times;
 
 use std::fmt::LowerExp;
 use std::ops::Range;
 
 use dqlite_proto::ValueRef;
+use jiff::tz::TimeZone;
 use rusqlite::types::Value;
+
+use self::numbers::Decimal;
 
 /// Seconds or milliseconds since 1970. A smaller number may be a day of a spreadsheet or a Julian
 /// day, and a larger one `20240102030405`.
@@ -40,7 +44,9 @@ const NO_UUID: Reason = "is no UUID";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ColumnType {
     pub(crate) kind: Kind,
-    creator: Creator,
+    program: Program,
+    /// False if the times of the column belong to one zone, which the database does not record.
+    keeps_offsets: bool,
 }
 
 /// What a column is for.
@@ -54,45 +60,27 @@ pub(crate) enum Kind {
     Date,
     Time,
     DateTime,
-    /// `DATETIME_CHAR`, in which the dialect `dqlite://` of SQLAlchemy stores the offset, too.
-    DateTimeChar,
     Uuid,
     /// Django and SQLAlchemy store UUIDs in `char(32)`, and others store hashes and codes there.
     Char32,
+    /// It takes numbers and texts, so only a mark keeps the text `1,5` from becoming a number.
+    Any,
 }
 
-/// The program that has created a table. Each has its own spelling of times and UUIDs, and its
-/// queries compare them as text: `09:30:00` of Django is not `09:30:00.000000` of SQLAlchemy.
+/// The program that reads a column. Each has its own spelling of times and UUIDs, and its queries
+/// compare them as text: `09:30:00` of Django is not `09:30:00.000000` of SQLAlchemy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Creator {
+enum Program {
     Django,
     SqlAlchemy,
     Other,
 }
 
-impl Creator {
-    /// Reads the layout of a `CREATE TABLE`. SQLite records nothing else about its origin.
-    fn of(sql: &str) -> Self {
-        let has_quoted_names = sql.starts_with("CREATE TABLE \"") && sql.contains("\" (\"");
-        let has_djangos_key =
-            sql.contains(" NOT NULL PRIMARY KEY") || sql.contains(", PRIMARY KEY (\"");
-
-        if has_quoted_names && has_djangos_key {
-            Self::Django
-        } else if sql.contains(" (\n\t") && sql.contains(", \n\t") {
-            Self::SqlAlchemy
-        } else {
-            Self::Other
-        }
-    }
-
-    /// peewee has the layout of Django, but it writes `DATETIME` and keeps the offset there.
-    fn of_column(self, declared: &str) -> Self {
-        if self == Self::Django && !DJANGO_TYPES.contains(&declared) {
-            return Self::Other;
-        }
-        self
-    }
+/// The programs that record their migrations in a database.
+#[derive(Clone, Copy, Debug)]
+struct Migrations {
+    of_django: bool,
+    of_alembic: bool,
 }
 
 impl Kind {
@@ -110,11 +98,14 @@ impl Kind {
             | "INT4" | "INT8" | "UNSIGNED" | "SERIAL" | "BIGSERIAL" => Self::Integer,
             "REAL" | "FLOAT" | "FLOAT4" | "FLOAT8" | "DOUBLE" => Self::Real,
             "DECIMAL" | "NUMERIC" => Self::Decimal,
-            "BLOB" => Self::Blob,
+            "BLOB" | "TINYBLOB" | "MEDIUMBLOB" | "LONGBLOB" | "BYTEA" | "BINARY" | "VARBINARY" => {
+                Self::Blob
+            }
             "DATE" | "DATE_CHAR" => Self::Date,
             "TIME" => Self::Time,
-            "DATETIME" | "TIMESTAMP" | "TIMESTAMPTZ" => Self::DateTime,
-            "DATETIME_CHAR" | "TIMESTAMP_CHAR" => Self::DateTimeChar,
+            "DATETIME" | "TIMESTAMP" | "TIMESTAMPTZ" | "DATETIME_CHAR" | "TIMESTAMP_CHAR" => {
+                Self::DateTime
+            }
             "UUID" => Self::Uuid,
             _ => return None,
         })
@@ -126,40 +117,78 @@ impl Kind {
 }
 
 impl ColumnType {
-    /// The type of a column of a query, whose table is not known. A decimal is taken for Django's,
-    /// or the import into such a table would refuse the 0.30000000000000004 that it has held.
-    pub(crate) const fn of_query(kind: Kind) -> Self {
-        let creator = match kind {
-            Kind::Decimal => Creator::Django,
-            _ => Creator::Other,
+    const ANY: Self = Self::plain(Kind::Any);
+
+    /// The type of a column whose program is not known.
+    const fn plain(kind: Kind) -> Self {
+        Self {
+            kind,
+            program: Program::Other,
+            keeps_offsets: true,
+        }
+    }
+
+    /// Returns `None` for text, and for names that promise nothing.
+    fn of(declared: &str, migrations: Migrations) -> Option<Self> {
+        let kind = Kind::of(declared)?;
+        // Beside Django, only the dialect `dqlite://` declares these. It stores offsets, too.
+        let is_of_dialect = matches!(declared, "DATETIME_CHAR" | "TIMESTAMP_CHAR");
+
+        let (program, keeps_offsets) = if migrations.of_django && DJANGO_TYPES.contains(&declared) {
+            (Program::Django, false)
+        } else if migrations.of_alembic || is_of_dialect {
+            (Program::SqlAlchemy, is_of_dialect)
+        } else {
+            (Program::Other, true)
         };
-        Self { kind, creator }
+        Some(Self {
+            kind,
+            program,
+            keeps_offsets,
+        })
+    }
+
+    /// Returns true if the rows of the column can tell more than its declaration.
+    pub(crate) fn depends_on_rows(self) -> bool {
+        let has_times = matches!(self.kind, Kind::Time | Kind::DateTime);
+        !self.is_certain() || has_times && self.program == Program::Other
+    }
+
+    /// The type of a column that has these texts; `None` if it is for any text.
+    pub(crate) fn shown_by(mut self, texts: &[String]) -> Option<Self> {
+        // SQLite does not enforce the length, so a program may keep UUIDs with their hyphens.
+        if self.kind == Kind::Char32 {
+            return texts.iter().all(|text| text.len() == 32).then_some(self);
+        }
+
+        if !texts.is_empty() && texts.iter().all(|text| times::lacks_offset(text)) {
+            self.keeps_offsets = false;
+            if times::have_sqlalchemys_zeros(texts) {
+                self.program = Program::SqlAlchemy;
+            }
+        }
+        Some(self)
     }
 
     /// The value of a text, in the spelling of this column. Numbers and blobs have the notation of
-    /// their file, so the caller reads those; a text that remains does not fit.
-    pub(crate) fn convert(self, text: &str) -> Result<Value, Reason> {
-        let (text, creator) = (text.trim(), self.creator);
+    /// their file, so the caller reads those; a text that remains does not fit. `zone` is that of
+    /// the column's times, if the user has named it.
+    pub(crate) fn convert(self, written: &str, zone: Option<&TimeZone>) -> Result<Value, Reason> {
+        let (text, program) = (written.trim(), self.program);
         match self.kind {
             Kind::Boolean => boolean(text).map(Value::from),
             Kind::Integer | Kind::Real | Kind::Decimal => {
                 Err("is no number. Write a number without a unit, or no value for NULL")
             }
             Kind::Blob => Err("is no blob. Write hexadecimal digits, or base64 in JSON"),
-            Kind::Date | Kind::DateTime if creator == Creator::Other && is_unix_time(text) => {
+            Kind::Date | Kind::DateTime if program == Program::Other && is_unix_time(text) => {
                 Ok(number(text))
             }
             Kind::Date => times::date(text).map(Value::Text),
-            Kind::Time => times::time(text, creator).map(Value::Text),
-            Kind::DateTime | Kind::DateTimeChar => {
-                let has_offsets = match creator {
-                    Creator::Django => false,
-                    Creator::SqlAlchemy => self.kind == Kind::DateTimeChar,
-                    Creator::Other => true,
-                };
-                times::date_time(text, creator, has_offsets).map(Value::Text)
-            }
+            Kind::Time => times::time(text, program).map(Value::Text),
+            Kind::DateTime => times::date_time(text, self, zone).map(Value::Text),
             Kind::Uuid | Kind::Char32 => self.uuid(text).map(Value::Text),
+            Kind::Any => Ok(Value::Text(written.to_owned())),
         }
     }
 
@@ -178,7 +207,7 @@ impl ColumnType {
 
     /// Refuses a number that the program of this column would read rounded.
     pub(crate) fn check_digits(self, number: impl LowerExp) -> Result<(), Reason> {
-        let is_rounded = self.kind == Kind::Decimal && self.creator == Creator::Django;
+        let is_rounded = self.kind == Kind::Decimal && self.program == Program::Django;
         if is_rounded && digits(number) > DJANGO_DIGITS {
             return Err(TOO_MANY_DIGITS);
         }
@@ -189,6 +218,10 @@ impl ColumnType {
     pub(crate) fn needs_mark(self, value: ValueRef<'_>) -> bool {
         let (text, stored) = match value {
             ValueRef::Null | ValueRef::Blob(_) => return false,
+            ValueRef::Text(text) if self.kind == Kind::Any => {
+                return str::from_utf8(text).is_ok_and(may_be_number);
+            }
+            _ if self.kind == Kind::Any => return false,
             ValueRef::Text(text) if !self.is_certain() => {
                 return str::from_utf8(text).is_ok_and(is_hyphenated_uuid);
             }
@@ -211,16 +244,30 @@ impl ColumnType {
                 (number.to_string(), Value::Integer(number))
             }
         };
-        self.convert(&text) != Ok(stored)
+        self.convert(&text, None) != Ok(stored)
+    }
+
+    /// The same for such a column in any database, from which an export may come.
+    pub(crate) fn may_have_mark(self, value: ValueRef<'_>) -> bool {
+        let programs = [Program::Django, Program::SqlAlchemy, Program::Other];
+        let is_marked_for = |program| {
+            let other = Self {
+                kind: self.kind,
+                program,
+                keeps_offsets: program == Program::Other,
+            };
+            other.needs_mark(value)
+        };
+        programs.into_iter().any(is_marked_for)
     }
 
     fn uuid(self, text: &str) -> Result<String, Reason> {
         let digits = uuid_digits(text).ok_or(NO_UUID)?;
-        let spelled = match (self.kind, self.creator) {
+        let spelled = match (self.kind, self.program) {
             // Nobody has told us how this column spells them.
-            (Kind::Uuid, Creator::Other) => text.to_owned(),
+            (Kind::Uuid, Program::Other) => text.to_owned(),
             // These digits may be a hash.
-            (Kind::Char32, Creator::SqlAlchemy | Creator::Other) if text.len() == 32 => {
+            (Kind::Char32, Program::SqlAlchemy | Program::Other) if text.len() == 32 => {
                 text.to_owned()
             }
             _ => digits,
@@ -234,12 +281,12 @@ impl ColumnType {
 
     /// Returns false if the column may as well hold other text.
     pub(crate) fn is_certain(self) -> bool {
-        self.kind != Kind::Char32 || self.creator == Creator::Django
+        self.kind != Kind::Char32 || self.program == Program::Django
     }
 }
 
 /// Returns true for a UUID with its four hyphens.
-fn is_hyphenated_uuid(text: &str) -> bool {
+pub(crate) fn is_hyphenated_uuid(text: &str) -> bool {
     text.len() != 32 && uuid_digits(text).is_some()
 }
 
@@ -258,6 +305,12 @@ fn boolean(text: &str) -> Result<bool, Reason> {
         "0" | "0.0" | "f" | "false" | "n" | "no" | "off" => Ok(false),
         _ => Err("is no boolean. Write true or false, or no value for NULL"),
     }
+}
+
+/// Returns true if some file means a number by this text.
+fn may_be_number(text: &str) -> bool {
+    let is_number = |decimal| numbers::read(text, decimal).is_some();
+    text.parse::<f64>().is_ok() || is_number(Decimal::Point) || is_number(Decimal::Comma)
 }
 
 fn is_unix_time(text: &str) -> bool {

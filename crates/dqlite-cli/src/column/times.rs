@@ -1,12 +1,12 @@
 //! Reads dates and times as databases and spreadsheets write them, and spells them for a column.
 
-use jiff::SignedDuration;
+use jiff::Timestamp;
 use jiff::civil::{Date, DateTime, Time};
 use jiff::fmt::strtime::BrokenDownTime;
 use jiff::fmt::temporal::Pieces;
-use jiff::tz::Offset;
+use jiff::tz::{Offset, TimeZone};
 
-use super::{Creator, Reason};
+use super::{ColumnType, Program, Reason};
 
 /// The dates of spreadsheets. All are tried, and those that match must agree. No country puts the
 /// month first between points.
@@ -28,6 +28,8 @@ const DATES: [&str; 13] = [
 /// A format comes before those that match its beginning.
 const TIMES: [&str; 4] = ["%I:%M:%S%.f %p", "%I:%M %p", "%H:%M:%S%.f", "%H:%M"];
 const OFFSETS: [&str; 2] = ["%:::z", "%z"];
+/// The offsets that SQLite reads, with 0 for each digit.
+const ZONE_SHAPES: [&str; 3] = ["Z", "+00:00", "-00:00"];
 
 const NO_DATE: Reason =
     "is no date of the years 1 to 9999. Write it as 2024-12-31, or no value for NULL";
@@ -35,6 +37,8 @@ const NO_DATE_TIME: Reason = "is no time of the years 1 to 9999. Write it as 202
                               or 2024-12-31 23:59:00+01:00, or no value for NULL";
 const NO_TIME: Reason =
     "is no time of day without an offset. Write it as 23:59:00, or no value for NULL";
+const UNKNOWN_ZONE: Reason = "has an offset, but the column's times have none. Name their zone, as \
+                              in --time-zone UTC. Django has UTC, or TIME_ZONE if USE_TZ is False";
 const AMBIGUOUS: Reason = "may begin with the day or with the month. Write dates as 2024-12-31";
 
 /// What a text says.
@@ -53,36 +57,61 @@ pub(super) fn date(text: &str) -> Result<String, Reason> {
 }
 
 /// The text for a column of times of day.
-pub(super) fn time(text: &str, creator: Creator) -> Result<String, Reason> {
+pub(super) fn time(text: &str, program: Program) -> Result<String, Reason> {
     let (time, zone) = read_time(text).ok_or(NO_TIME)?;
     let is_valid = zone.is_empty() || read_offset(zone.trim_start()).is_some();
-    if creator == Creator::Other && is_valid && is_sqlite_time(&shape(text)) {
+    if program == Program::Other && is_valid && is_sqlite_time(&shape(text)) {
         return Ok(text.to_owned());
     }
 
     if !zone.is_empty() {
         return Err(NO_TIME);
     }
-    spell_time(time, creator)
+    spell_time(time, program)
 }
 
-/// The text for a column of dates with times. A column without offsets has UTC.
-pub(super) fn date_time(text: &str, creator: Creator, has_offsets: bool) -> Result<String, Reason> {
+/// The text for a column of dates with times. With a `zone`, it has no offset.
+pub(super) fn date_time(
+    text: &str,
+    column: ColumnType,
+    zone: Option<&TimeZone>,
+) -> Result<String, Reason> {
     let Moment { local, offset } = read(text, NO_DATE_TIME)?;
-    // The drivers differ: ours writes a blank before the time, and sqlx a T. Each reads both.
-    if creator == Creator::Other && is_sqlite_date_time(&shape(text)) {
-        return Ok(text.to_owned());
-    }
-
-    // SQLite's functions read no offset with seconds, which PostgreSQL writes for old times.
-    let (local, suffix) = match offset {
-        None => (local, String::new()),
-        Some(offset) if has_offsets && offset.seconds() % 60 == 0 => (local, spell_offset(offset)),
-        Some(offset) if has_offsets => (to_utc(local, offset)?, spell_offset(Offset::UTC)),
-        Some(offset) => (to_utc(local, offset)?, String::new()),
+    let (local, suffix) = match (offset, zone) {
+        (Some(offset), Some(zone)) => (to_zone(local, offset, zone)?, String::new()),
+        (Some(_), None) if !column.keeps_offsets => return Err(UNKNOWN_ZONE),
+        // The drivers differ: ours writes a blank before the time, and sqlx a T. Each reads both.
+        _ if column.program == Program::Other && is_sqlite_date_time(&shape(text)) => {
+            return Ok(text.to_owned());
+        }
+        (None, _) => (local, String::new()),
+        (Some(offset), None) if offset.seconds() % 60 == 0 => (local, spell_offset(offset)),
+        // SQLite's functions read no offset with seconds, which PostgreSQL writes for old times.
+        (Some(offset), None) => (
+            to_zone(local, offset, &TimeZone::UTC)?,
+            spell_offset(Offset::UTC),
+        ),
     };
-    let time = spell_time(local.time(), creator)?;
+
+    let time = spell_time(local.time(), column.program)?;
     Ok(format!("{} {time}{suffix}", local.date()))
+}
+
+/// Returns true for a stored time that names no zone.
+pub(super) fn lacks_offset(text: &str) -> bool {
+    let shape = shape(text);
+    let is_time = is_sqlite_date_time(&shape) || is_sqlite_time(&shape);
+    is_time && !ZONE_SHAPES.iter().any(|zone| shape.ends_with(zone))
+}
+
+/// Returns true if all stored times have microseconds, even a whole second. Python's `isoformat`
+/// leaves them out there.
+pub(super) fn have_sqlalchemys_zeros(texts: &[String]) -> bool {
+    let has_microseconds = |text: &String| {
+        let shape = shape(text);
+        shape.trim_start_matches("0000-00-00 ") == "00:00:00.000000"
+    };
+    texts.iter().all(has_microseconds) && texts.iter().any(|text| text.ends_with(".000000"))
 }
 
 /// `unknown` is the reason for a text that no format matches.
@@ -164,21 +193,23 @@ fn has_leap_second(text: &str) -> bool {
     text.contains(":60")
 }
 
-fn to_utc(local: DateTime, offset: Offset) -> Result<DateTime, Reason> {
-    let ahead = SignedDuration::from_secs(offset.seconds().into());
-    match local.checked_sub(ahead) {
-        Ok(utc) if utc.year() >= 1 => Ok(utc),
+fn to_zone(local: DateTime, offset: Offset, zone: &TimeZone) -> Result<DateTime, Reason> {
+    // jiff's instants end before 9999-12-31, which programs store for "never".
+    let instant = offset.to_timestamp(local).unwrap_or(Timestamp::MAX);
+    let ahead = zone.to_offset(instant).duration_since(offset);
+    match local.checked_add(ahead) {
+        Ok(there) if there.year() >= 1 => Ok(there),
         _ => Err(NO_DATE_TIME),
     }
 }
 
-fn spell_time(time: Time, creator: Creator) -> Result<String, Reason> {
+fn spell_time(time: Time, program: Program) -> Result<String, Reason> {
     let nanoseconds = time.subsec_nanosecond();
     let has_nanoseconds = nanoseconds % 1000 != 0;
-    let format = match creator {
-        Creator::Other if has_nanoseconds => "%H:%M:%S%.9f",
+    let format = match program {
+        Program::Other if has_nanoseconds => "%H:%M:%S%.9f",
         _ if has_nanoseconds => return Err("is finer than the column's microseconds. Round it"),
-        Creator::Django | Creator::Other if nanoseconds == 0 => "%H:%M:%S",
+        Program::Django | Program::Other if nanoseconds == 0 => "%H:%M:%S",
         _ => "%H:%M:%S%.6f",
     };
     Ok(time.strftime(format).to_string())
@@ -208,7 +239,7 @@ fn is_sqlite_date_time(shape: &str) -> bool {
 
 /// A blank may precede the offset. Sequelize stores `09:30:00.000 +00:00`.
 fn is_sqlite_time(shape: &str) -> bool {
-    let mut zones = ["Z", "+00:00", "-00:00"].iter();
+    let mut zones = ZONE_SHAPES.iter();
     let without_zone = zones.find_map(|zone| shape.strip_suffix(zone));
     let time = without_zone.unwrap_or(shape).trim_end();
 

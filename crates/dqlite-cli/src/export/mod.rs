@@ -1,6 +1,7 @@
 //! Writes the rows of a table or query to a text file.
 
 pub(crate) mod dump;
+mod marks;
 pub(crate) mod row_writer;
 mod stored_text;
 
@@ -14,13 +15,14 @@ use dqlite_client::internal::platform;
 use dqlite_client::{Behavior, Config};
 use dqlite_proto::{ValueRef, sql};
 
+use self::marks::Marker;
 use self::row_writer::{ExportFormat, Exported, RowWriter};
 use crate::cli::databases::open_existing;
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Failure, Result};
 use crate::cli::progress::{Progress, Unit};
 use crate::cli::retry::Patience;
-use crate::column::{ColumnType, declared};
+use crate::column::declared;
 use crate::file::output;
 use crate::file::partial::{self, PartialDirectory};
 use crate::file::schema::quoted;
@@ -103,26 +105,63 @@ impl Export<'_> {
         };
         progress.begin("exporting", Unit::Rows, 0);
         let mut writer = RowWriter::new(self.format, self.keeps_formulas);
-        if let Some(table) = self.table {
-            write_table(&mut connection, table, &mut writer, out, progress)?;
-        } else {
-            let types = if self.is_constant() {
-                Vec::new()
-            } else {
-                declared::types_of_query(&mut connection, self.query)?
-            };
-            for row in connection.query_stream(self.query, ())? {
-                let row = row?;
-                let mut record = Record::of(&row);
-                record.marked = marked(&record.values, &types);
-                writer.row(&record, out)?;
-                report(&writer, progress);
-            }
-        }
+        let marker = match self.table {
+            Some(table) => write_table(
+                &mut connection,
+                table,
+                self.format,
+                &mut writer,
+                out,
+                progress,
+            )?,
+            None => self.write_query(&mut connection, &mut writer, out, progress)?,
+        };
         let exported = writer.end(out)?;
         progress.reach(exported.rows);
+
+        if let Some(loss) = marker.loss() {
+            self.refuse(&loss, progress)?;
+        }
         exported.notes().for_each(|note| progress.note(&note));
         Ok(exported)
+    }
+
+    fn write_query(
+        &self,
+        connection: &mut Connection,
+        writer: &mut RowWriter,
+        out: &mut dyn Write,
+        progress: &mut Progress,
+    ) -> Result<Marker> {
+        let columns = if self.is_constant() {
+            Vec::new()
+        } else {
+            declared::columns_of_query(connection, self.query)?
+        };
+
+        let mut marker = Marker::new(columns, self.format);
+        for row in connection.query_stream(self.query, ())? {
+            let row = row?;
+            let mut record = Record::of(&row);
+            marker.mark(&mut record);
+            writer.row(&record, out)?;
+            report(writer, progress);
+        }
+        Ok(marker)
+    }
+
+    /// Fails because of a value that would not come back, unless the query has written: after
+    /// `DELETE ... RETURNING`, the file has the only copy of the rows.
+    fn refuse(&self, loss: &str, progress: &mut Progress) -> Result<()> {
+        let text = format!("{loss}. It would not come back from CSV or TSV");
+        if sql::statements(self.query).any(|statement| statement.may_write()) {
+            progress.note(&text);
+            return Ok(());
+        }
+        Err(Failure::failed(format!(
+            "{text}. Export as JSON, with --format jsonl. For another program, select the column \
+             in --query with CAST(column AS TEXT), or a blob with hex(column)"
+        )))
     }
 }
 
@@ -130,14 +169,15 @@ impl Export<'_> {
 fn write_table(
     connection: &mut Connection,
     table: &str,
+    format: ExportFormat,
     writer: &mut RowWriter,
     out: &mut dyn Write,
     progress: &mut Progress,
-) -> Result<()> {
+) -> Result<Marker> {
     let mut transaction = connection.transaction_with(Behavior::Deferred)?;
     let columns = declared::columns(&mut transaction, table)?;
     let names: Vec<String> = columns.iter().map(|column| column.name.clone()).collect();
-    let types: Vec<_> = columns.iter().map(|column| column.column_type).collect();
+    let mut marker = Marker::new(columns, format);
     let table = quoted(table);
     let bytes = |name: &String| {
         let name = quoted(name);
@@ -174,26 +214,16 @@ fn write_table(
             values[*at] = ValueRef::Text(text);
         }
 
-        let record = Record {
+        let mut record = Record {
             names: &names,
-            marked: marked(&values, &types),
             values,
+            marked: Vec::new(),
         };
+        marker.mark(&mut record);
         writer.row(&record, out)?;
         report(writer, progress);
     }
-    Ok(())
-}
-
-/// The positions of the values that an import would convert or refuse in such columns.
-fn marked(values: &[ValueRef<'_>], types: &[Option<ColumnType>]) -> Vec<usize> {
-    let mut positions = Vec::new();
-    for (at, (value, column_type)) in values.iter().zip(types).enumerate() {
-        if column_type.is_some_and(|column_type| column_type.needs_mark(*value)) {
-            positions.push(at);
-        }
-    }
-    positions
+    Ok(marker)
 }
 
 fn report(writer: &RowWriter, progress: &mut Progress) {

@@ -7,6 +7,7 @@ use clap::ValueEnum;
 use dqlite_proto::ValueRef;
 
 use crate::cli::progress::counted;
+use crate::column::Kind;
 use crate::format::{self, Delimiters, Format, Mode, Record, Style, formulas};
 
 /// The separators that an import looks for.
@@ -42,6 +43,14 @@ impl ExportFormat {
             "db" | "sqlite" | "sqlite3" => Self::Sqlite,
             _ => return None,
         })
+    }
+
+    pub(super) const fn separator(self) -> Option<char> {
+        match self {
+            Self::Csv => Some(','),
+            Self::Tsv => Some('\t'),
+            Self::Jsonl | Self::Json | Self::Sqlite => None,
+        }
     }
 }
 
@@ -199,11 +208,11 @@ impl RowWriter {
                         line.extend(field);
                     }
                 }
+                ValueRef::Blob([]) => line.extend(b"\"\""),
+                ValueRef::Blob(bytes) => line.extend(format::hex(bytes).bytes()),
                 number if is_marked => {
                     format::csv_quoted(quoted_number(number).as_bytes(), &mut line);
                 }
-                ValueRef::Blob([]) => line.extend(b"\"\""),
-                ValueRef::Blob(bytes) => line.extend(format::hex(bytes).bytes()),
                 ValueRef::Float(number) if self.has_tabs => {
                     line.extend(unambiguous(number).bytes());
                 }
@@ -262,9 +271,25 @@ pub(crate) fn needs_quotes(field: &str, has_tabs: bool) -> bool {
         || field.contains(is_special)
 }
 
+/// Returns true if no spreadsheet would quote this field, so that its quotes show a mark. A
+/// spreadsheet needs quotes for the number `1,234`, but it writes no blobs.
+pub(crate) fn shows_mark(field: &str, separator: char, kind: Kind) -> bool {
+    kind == Kind::Blob || !field.contains([separator, '"', '\n', '\r'])
+}
+
 /// A marked number. Infinity is `1e999`, because `"Inf"` is a marked text.
-pub(crate) fn quoted_number(number: ValueRef<'_>) -> String {
+fn quoted_number(number: ValueRef<'_>) -> String {
     String::from_utf8_lossy(&format::literal(number)).into_owned()
+}
+
+/// Returns true if a marked number has this text. `007` is only a text.
+pub(crate) fn is_quoted_number(text: &str) -> bool {
+    match text.parse::<i64>() {
+        Ok(number) => text == number.to_string(),
+        Err(_) => text.parse().is_ok_and(|number: f64| {
+            !number.is_nan() && text == quoted_number(ValueRef::Float(number))
+        }),
+    }
 }
 
 fn is_numeral(text: &str) -> bool {

@@ -12,7 +12,8 @@ use dqlite_client::proto::internal::name_index::MAX_SCANNED_NAMES;
 use super::value::real;
 use super::{Format, Record};
 
-/// Follows a value that an import must not convert. Other readers of JSON skip it as white space.
+/// Follows a value that an import must not convert, and twice a blob, which would be a text
+/// otherwise. Other readers of JSON skip it as white space.
 pub(crate) const MARK: char = '\t';
 
 /// Writes one array of objects.
@@ -66,6 +67,7 @@ pub(crate) fn object(record: &Record<'_>) -> String {
         push_value(*value, &mut text);
         if record.marked.binary_search(&at).is_ok() {
             text.push(MARK);
+            text.extend(matches!(value, ValueRef::Blob(_)).then_some(MARK));
         }
     }
     text.push('}');

@@ -115,11 +115,13 @@ impl Identity {
     }
 }
 
-/// The id of a text file. Stored ids lack `keep_formulas`, so it appears only if it is given.
+/// The id of a text file. Stored ids lack the last two options, so they appear only if given.
 fn text_id(digest: &str, options: &TextOptions) -> String {
-    let id = format!("{digest} {options:?}");
-    match id.strip_suffix(", keep_formulas: false }") {
-        Some(start) => format!("{start} }}"),
-        None => id,
+    let mut id = format!("{digest} {options:?}");
+    for absent in [", time_zone: None }", ", keep_formulas: false }"] {
+        if let Some(start) = id.strip_suffix(absent) {
+            id = format!("{start} }}");
+        }
     }
+    id
 }

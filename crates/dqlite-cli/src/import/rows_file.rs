@@ -11,7 +11,7 @@ use super::identity::{Identity, StoredId};
 use super::report;
 use super::text::loaded::LoadedTable;
 use super::text::options::{FileFormat, TextOptions};
-use super::text::target::{TargetColumn, with_other_text};
+use super::text::target::{ShownType, TargetColumn, shown_types};
 use super::text::{self, rejected};
 use crate::cli::failure::{Failure, Result};
 use crate::cli::progress::{Progress, counted};
@@ -41,8 +41,7 @@ pub(super) enum Prepared {
 struct Target {
     /// None if the import creates the table.
     columns: Vec<TargetColumn>,
-    /// The names of those `char(32)` columns that are not for UUIDs.
-    with_other_text: Vec<String>,
+    shown_types: Vec<ShownType>,
     /// The imports of this file that have added their rows.
     added_by: Vec<StoredId>,
     added: Option<Added>,
@@ -78,7 +77,7 @@ impl RowsFile<'_> {
         let mut transaction = connection.transaction_with(Behavior::Deferred)?;
         let columns = TargetColumn::all(&mut transaction, table)?;
         let mut target = Target {
-            with_other_text: with_other_text(&mut transaction, table, &columns)?,
+            shown_types: shown_types(&mut transaction, table, &columns)?,
             columns,
             added_by: Vec::new(),
             added: None,
@@ -102,7 +101,7 @@ impl RowsFile<'_> {
             self.format,
             self.text,
             &target.columns,
-            &target.with_other_text,
+            &target.shown_types,
             progress,
         )
     }

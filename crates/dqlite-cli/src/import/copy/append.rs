@@ -11,9 +11,10 @@ use super::STATEMENT_TIMEOUT;
 use super::added::Added;
 use super::target::is_empty_table;
 use crate::cli::failure::{Failure, Result};
+use crate::column::declared::is_view;
 use crate::file::schema::quoted;
 use crate::import::text::loaded::Appended;
-use crate::import::text::target::{TargetColumn, is_view};
+use crate::import::text::target::TargetColumn;
 
 /// The lines that are added to an existing table by one statement.
 const APPENDED_LINES: i64 = 1 << 20;

@@ -14,13 +14,13 @@ use super::{ClusterCopy, Existing, STATEMENT_TIMEOUT, Started};
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Context as _, Failure, Result};
 use crate::cli::progress::Progress;
+use crate::column::declared::is_view;
 use crate::file::database::Database;
 use crate::file::partial;
 use crate::file::schema::{STATE_TABLE, Table, quoted};
 use crate::import::batch::Batch;
 use crate::import::compare;
 use crate::import::text::loaded::Appended;
-use crate::import::text::target::is_view;
 
 /// The steps that are left, on one connection.
 pub(super) struct Attempt<'a> {

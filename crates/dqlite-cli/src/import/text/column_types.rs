@@ -1,14 +1,15 @@
 //! Decides from all values of a column how they are stored. No I/O.
 
+use jiff::tz::TimeZone;
 use rusqlite::types::Value;
 
-use super::numbers::{self, Notation, Number};
-use super::options::Decimal;
 use super::rows::Cell;
-use super::target::{Affinity, TargetColumn};
+use super::target::TargetColumn;
 use super::typed;
 use crate::cli::failure::{Failure, Result};
-use crate::column::{ColumnType, Reason, uuid_digits};
+use crate::column::declared::Affinity;
+use crate::column::numbers::{self, Decimal, Notation, Number};
+use crate::column::{ColumnType, Kind, Reason, uuid_digits};
 use crate::export::row_writer::unambiguous;
 use crate::format::real;
 
@@ -124,20 +125,24 @@ pub(super) struct Column {
 
 impl TypeGuess {
     pub(super) fn new(target: Option<&TargetColumn>) -> Self {
+        let column_type = target.and_then(|target| target.column_type);
         Self {
             affinity: target.map(|target| target.affinity),
-            column_type: target.and_then(|target| target.column_type),
+            column_type: column_type.filter(|it| it.kind != Kind::Any),
             ..Self::default()
         }
     }
 
-    /// Takes the column for one of text, whatever its type.
-    pub(super) const fn forget_type(&mut self) {
-        self.column_type = None;
+    /// Replaces the declared type. `None` takes the column for one of text.
+    pub(super) const fn set_type(&mut self, column_type: Option<ColumnType>) {
+        self.column_type = column_type;
     }
 
     /// Looks at the next value.
     pub(super) fn see(&mut self, line: i64, cell: Cell<'_>) {
+        if matches!(cell, Cell::MarkedBlob(_)) {
+            return;
+        }
         if let Some(column_type) = self.column_type {
             return self.see_typed(line, cell, column_type);
         }
@@ -178,7 +183,7 @@ impl TypeGuess {
     fn see_typed(&mut self, line: i64, cell: Cell<'_>, column_type: ColumnType) {
         let Some(text) = cell.text() else { return };
         if !column_type.is_certain() && !text.is_empty() && uuid_digits(text).is_none() {
-            return self.forget_type();
+            return self.set_type(None);
         }
 
         // A bare 1 in a `BOOLEAN` column, too, shows that the quotes of other columns mark text.
@@ -376,19 +381,19 @@ impl TypeGuess {
 
 impl Column {
     /// The value that is stored for a cell.
-    pub(super) fn value(&self, cell: Cell<'_>) -> Result<Value, Reason> {
+    pub(super) fn value(&self, cell: Cell<'_>, zone: Option<&TimeZone>) -> Result<Value, Reason> {
         let Some(text) = cell.text() else {
             return Ok(Value::Null);
         };
         let read = |decimal| numbers::read(text, decimal).map(|(number, _)| number);
         let number = match (self.rule, cell) {
-            (Rule::Typed(column_type, decimal), _) => {
-                return typed::value(column_type, decimal, cell);
-            }
-            (Rule::Blobs, _) => match cell.blob() {
+            (Rule::Blobs, _) | (_, Cell::MarkedBlob(_)) => match cell.blob() {
                 Some(bytes) => return Ok(Value::Blob(bytes)),
                 None => None,
             },
+            (Rule::Typed(column_type, decimal), _) => {
+                return typed::value(column_type, decimal, zone, cell);
+            }
             (Rule::Text, _) | (_, Cell::Text(_) | Cell::MarkedText(_) | Cell::Escaped(_)) => None,
             (_, Cell::Number(_) | Cell::MarkedNumber(_)) => read(Decimal::Point),
             // A declared type makes a number of it again.

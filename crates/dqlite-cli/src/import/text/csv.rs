@@ -12,6 +12,7 @@ use super::escapes::{self, Backslashes};
 use super::limits::SAMPLE_BYTES;
 use super::marks::{self, Quoting};
 use super::options::{BadRows, FileFormat, Switch, TextOptions};
+use super::postgresql_text::Signs;
 use super::records::{Field, Parser, Record};
 use super::rows::{Cell, OnRow, Row, RowFile};
 use super::target::TargetColumn;
@@ -39,6 +40,8 @@ pub(super) struct CsvFile<'a> {
     backslashes: Backslashes,
     /// True if `dqlite export` may have written the file.
     is_export: bool,
+    /// True if some field belongs to a column that cannot hold an empty text.
+    has_types: bool,
     /// The existing column of each field, if quotes are the marks of an export; else none.
     marked_columns: Vec<Option<&'a TargetColumn>>,
     empty_rows: EmptyRows,
@@ -66,7 +69,7 @@ impl<'a> CsvFile<'a> {
 
         // The backslashes come first: in PostgreSQL's format, a quote without an end is no error.
         let separator = dialect::separator(&sample, format, options, existing);
-        let backslashes = find_backslashes(input, encoding, separator, options.escapes)?;
+        let backslashes = find_backslashes(input, encoding, format, separator, options.escapes)?;
         let mut settled = options.clone();
         settled.separator = Some(separator);
         let dialect = if backslashes == Backslashes::Postgresql {
@@ -84,7 +87,10 @@ impl<'a> CsvFile<'a> {
 
         let is_export =
             backslashes != Backslashes::Postgresql && starts_like_export(input, &dialect)?;
-        let empty_rows = EmptyRows::of(&dialect, is_export, options, existing);
+        let empty_rows = match (backslashes, options.empty_rows) {
+            (Backslashes::Postgresql, None) => EmptyRows::Skip,
+            _ => EmptyRows::of(&dialect, is_export, options, existing),
+        };
         let mut file = Self {
             input,
             options,
@@ -92,6 +98,7 @@ impl<'a> CsvFile<'a> {
             dialect,
             backslashes,
             is_export,
+            has_types: false,
             marked_columns: Vec::new(),
             empty_rows,
             last_filled_line: 0,
@@ -107,17 +114,30 @@ impl<'a> CsvFile<'a> {
             file.dialect.header.push(name);
         }
 
-        if is_export {
-            let find = |name: &String| TargetColumn::find(existing, name);
-            let columns: Vec<_> = file.dialect.header.iter().map(find).collect();
-            if file.has_marks(&columns, progress)? {
-                file.marked_columns = columns;
-            }
+        let columns = file.columns(existing);
+        file.has_types = columns.iter().flatten().any(|it| !it.takes_any_text());
+        if file.may_be_postgresql() && !existing.is_empty() {
+            file.refuse_open_format(&columns, progress)?;
+        }
+        if is_export && file.has_marks(&columns, progress)? {
+            file.marked_columns = columns;
         }
         if empty_rows == EmptyRows::KeepInner {
             file.last_filled_line = file.find_last_filled_line(progress)?;
         }
         Ok(file)
+    }
+
+    /// The existing column of each field.
+    fn columns(&self, existing: &'a [TargetColumn]) -> Vec<Option<&'a TargetColumn>> {
+        if self.dialect.has_header {
+            let find = |name: &String| TargetColumn::find(existing, name);
+            return self.dialect.header.iter().map(find).collect();
+        }
+
+        // PostgreSQL leaves out generated columns.
+        let stored = existing.iter().filter(|column| !column.is_generated);
+        stored.map(Some).collect()
     }
 
     /// This takes a pass of its own, because the last field can show another program.
@@ -150,6 +170,35 @@ impl<'a> CsvFile<'a> {
         Ok(quoting.has_marks())
     }
 
+    /// Returns true for tabs without `\N`, unless the user has excluded PostgreSQL's text format.
+    fn may_be_postgresql(&self) -> bool {
+        let is_excluded =
+            self.options.quotes == Some(Switch::On) || self.options.escapes == Some(Switch::Off);
+        self.dialect.separator == '\t' && !self.is_postgresql() && !is_excluded
+    }
+
+    /// This takes a pass of its own, because the last field can show the format.
+    fn refuse_open_format(
+        &self,
+        columns: &[Option<&TargetColumn>],
+        progress: &mut Progress,
+    ) -> Result<()> {
+        progress.begin("reading", Unit::Bytes, self.input.bytes);
+        let mut signs = Signs::new(self.dialect.has_header);
+        self.each_record(progress, |record| {
+            if record.line < self.dialect.first_line || record.fields.len() != columns.len() {
+                return Ok(());
+            }
+            for (field, column) in record.fields.iter().zip(columns) {
+                if let Some(column) = column {
+                    signs.see(record.line, field, column);
+                }
+            }
+            Ok(())
+        })?;
+        signs.judge()
+    }
+
     /// This takes a pass of its own, because any number of empty rows may precede a value.
     fn find_last_filled_line(&self, progress: &mut Progress) -> Result<u64> {
         progress.begin("reading", Unit::Bytes, self.input.bytes);
@@ -176,7 +225,8 @@ impl<'a> CsvFile<'a> {
 
     fn is_empty(&self, record: &Record) -> bool {
         if self.is_postgresql() {
-            false
+            // PostgreSQL writes such a row only for empty texts. Otherwise it is a filler.
+            self.has_types && record.filled() == 0
         } else if self.is_export {
             record.filled() == 0
         } else {
@@ -341,9 +391,14 @@ impl EmptyRows {
 fn find_backslashes(
     input: &Input,
     encoding: &'static Encoding,
+    format: FileFormat,
     separator: char,
     chosen: Option<Switch>,
 ) -> Result<Backslashes> {
+    if format == FileFormat::Postgresql && chosen != Some(Switch::Off) {
+        return Ok(Backslashes::Postgresql);
+    }
+
     let mut found = Backslashes::Literal;
     if separator == '\t' && chosen != Some(Switch::Off) {
         let text = TextReader::open(input, encoding)?;

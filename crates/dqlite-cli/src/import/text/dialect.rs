@@ -105,7 +105,7 @@ impl Dialect {
         // A last column that is empty in all rows has empty texts.
         if !dialect.has_header {
             let first = sample.lines().nth(options.skip.unwrap_or(0));
-            dialect.width = first.unwrap_or_default().split('\t').count();
+            dialect.width = first.unwrap_or_default().split(dialect.separator).count();
             check_width(dialect.width)?;
             dialect.header.resize(dialect.width, String::new());
         }
@@ -138,7 +138,8 @@ pub(super) fn separator(
     existing: &[TargetColumn],
 ) -> char {
     let has_quotes = options.quotes != Some(Switch::Off);
-    let separator = options.separator.or(named(sample));
+    let of_format = (format == FileFormat::Postgresql).then_some('\t');
+    let separator = options.separator.or(of_format).or(named(sample));
     separator.unwrap_or_else(|| detect(sample, format, has_quotes, existing))
 }
 

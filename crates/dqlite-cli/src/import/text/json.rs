@@ -13,9 +13,10 @@ use super::decode::{self, TextReader};
 use super::limits::{ItemLimit, MAX_COLUMNS, MAX_KEYS_BYTES};
 use super::options::TextOptions;
 use super::rows::{Cell, OnRow, Row, RowFile};
-use super::target::{Affinity, TargetColumn};
+use super::target::TargetColumn;
 use crate::cli::failure::{Context as _, Failure, Result};
 use crate::cli::progress::{Progress, Unit, counted};
+use crate::column::declared::Affinity;
 use crate::file::input::Input;
 use crate::format::JSON_MARK;
 
@@ -108,10 +109,11 @@ impl RowFile for JsonFile<'_> {
                 let Some(place @ Cell::Null) = place else {
                     return Err(wrong(line, format_args!("the key {name:?} appears twice")));
                 };
-                *place = match cell(value.get(), text) {
-                    Cell::Text(text) if object.is_marked(value) => Cell::MarkedText(text),
-                    Cell::Number(text) if object.is_marked(value) => Cell::MarkedNumber(text),
-                    cell => cell,
+                *place = match (cell(value.get(), text), object.marks(value)) {
+                    (Cell::Text(text), 1) => Cell::MarkedText(text),
+                    (Cell::Text(text), 2) => Cell::MarkedBlob(text),
+                    (Cell::Number(text), 1) => Cell::MarkedNumber(text),
+                    (cell, _) => cell,
                 };
             }
             // Objects that share a line are numbered instead.
@@ -147,11 +149,16 @@ struct Object<'t> {
 }
 
 impl Object<'_> {
-    /// Returns true if an export has marked one of the values, which are parts of the text.
-    fn is_marked(&self, value: &RawValue) -> bool {
+    /// Counts the marks of an export after one of the values, which are parts of the text.
+    fn marks(&self, value: &RawValue) -> usize {
         let start = value.get().as_ptr().addr() - self.text.as_ptr().addr();
-        let after = self.text[start + value.get().len()..].strip_prefix(JSON_MARK);
-        after.is_some_and(|rest| rest.starts_with([',', '}']))
+        let after = &self.text[start + value.get().len()..];
+        let rest = after.trim_start_matches(JSON_MARK);
+        if rest.starts_with([',', '}']) {
+            after.len() - rest.len()
+        } else {
+            0
+        }
     }
 }
 

@@ -9,9 +9,10 @@ use rusqlite::types::Value;
 
 use super::records::Field;
 use super::rows::Cell;
-use super::target::{Affinity, TargetColumn};
-use crate::column::{self, ColumnType, Kind};
-use crate::export::row_writer::{needs_quotes, quoted_number};
+use super::target::TargetColumn;
+use crate::column::declared::Affinity;
+use crate::column::{self, Kind, is_hyphenated_uuid};
+use crate::export::row_writer::{is_quoted_number, needs_quotes, shows_mark};
 
 /// What the fields of a file have shown so far.
 #[derive(Debug, Default)]
@@ -43,18 +44,18 @@ impl Quoting {
         };
         let is_always_quoted = !is_number && needs_quotes(&field.text, separator == '\t');
         let is_misfit = column.is_some_and(|column| !fits(cell, column));
-        let column_type = column.and_then(|column| column.column_type);
-        let kind = column_type.map(|column_type| column_type.kind);
         self.is_foreign = if field.is_quoted {
-            !(is_always_quoted || is_misfit || is_marked_by_query(text, kind))
+            !(is_always_quoted || is_misfit || column.is_some_and(|it| may_have_mark(text, it)))
         } else {
             is_always_quoted || is_misfit
         };
 
-        // A spreadsheet needs quotes for the number `1,234`, but for no blob.
-        let is_needed =
-            kind != Some(Kind::Blob) && field.text.contains([separator, '"', '\n', '\r']);
-        self.has_needless_quotes |= is_misfit && field.is_quoted && !is_needed;
+        if is_misfit
+            && field.is_quoted
+            && let Some(column_type) = column.and_then(|it| it.column_type)
+        {
+            self.has_needless_quotes |= shows_mark(&field.text, separator, column_type.kind);
+        }
     }
 
     pub(super) const fn has_marks(&self) -> bool {
@@ -83,6 +84,11 @@ fn fits(cell: Cell<'_>, column: &TargetColumn) -> bool {
         return text.is_empty() || is_bare && cell.blob().is_some();
     }
 
+    // The export of a query marks nothing there, because an expression has no type either.
+    if column_type.kind == Kind::Any && is_bare {
+        return true;
+    }
+
     let is_bare_number =
         is_bare && column.affinity != Affinity::Text && text.parse::<f64>().is_ok();
     if !is_bare_number && !is_number(text, column) {
@@ -95,26 +101,25 @@ fn fits(cell: Cell<'_>, column: &TargetColumn) -> bool {
     }
 }
 
-/// The export of a query marks a long decimal, whichever program has created its table.
-fn is_marked_by_query(text: &str, kind: Option<Kind>) -> bool {
-    let Some(column_type) = kind.map(ColumnType::of_query) else {
-        return false;
+/// Returns true if the export of another database or of a query marks this text, although it fits
+/// here. Only Django needs a mark for a long decimal, and a query cannot tell `CHAR(36)` from 32.
+fn may_have_mark(text: &str, column: &TargetColumn) -> bool {
+    let Some(column_type) = column.column_type.filter(|it| it.kind != Kind::Char32) else {
+        return is_hyphenated_uuid(text);
     };
-    match column::number(text) {
-        Value::Integer(number) => column_type.check_digits(number).is_err(),
-        Value::Real(number) => column_type.check_digits(number).is_err(),
-        _ => false,
-    }
+    column_type.may_have_mark(match column::number(text) {
+        Value::Integer(number) => ValueRef::Integer(number),
+        Value::Real(number) => ValueRef::Float(number),
+        _ => ValueRef::Text(text.as_bytes()),
+    })
 }
 
 /// Returns true if a text in quotes stands for a number.
 fn is_number(text: &str, column: &TargetColumn) -> bool {
     match (column.affinity, column::number(text)) {
         _ if column.column_type.is_none() => false,
-        (Affinity::Text, _) | (_, Value::Null) => false,
-        // This column can hold the text 007, too.
-        (Affinity::Blob, Value::Integer(number)) => text == number.to_string(),
-        (Affinity::Blob, Value::Real(number)) => text == quoted_number(ValueRef::Float(number)),
+        (Affinity::Text | Affinity::None, _) | (_, Value::Null) => false,
+        (Affinity::Blob, _) => is_quoted_number(text),
         // SQLite converts each numeral for this column, but not `Inf` and `NaN`.
         _ => text.contains(|char: char| char.is_ascii_digit()),
     }

@@ -14,8 +14,8 @@ mod json;
 pub(crate) mod limits;
 pub(crate) mod loaded;
 mod marks;
-mod numbers;
 pub(crate) mod options;
+mod postgresql_text;
 mod records;
 pub(crate) mod rejected;
 mod rows;
@@ -32,7 +32,7 @@ use self::json::JsonFile;
 use self::loaded::LoadedTable;
 use self::options::{FileFormat, TextOptions};
 use self::table::Loader;
-use self::target::TargetColumn;
+use self::target::{ShownType, TargetColumn};
 use crate::cli::failure::{Context as _, Result};
 use crate::cli::progress::Progress;
 use crate::file::database::Database;
@@ -51,7 +51,7 @@ pub(crate) fn load_rows(
     format: FileFormat,
     options: &TextOptions,
     existing: &[TargetColumn],
-    with_other_text: &[String],
+    shown_types: &[ShownType],
     progress: &mut Progress,
 ) -> Result<(Database, LoadedTable)> {
     fill_temporary(|database| {
@@ -60,7 +60,7 @@ pub(crate) fn load_rows(
             input,
             name: options.table_name(input),
             existing,
-            with_other_text,
+            shown_types,
             options,
         };
         if format == FileFormat::Jsonl {

@@ -3,9 +3,11 @@
 use std::path::PathBuf;
 
 use clap::ValueEnum;
+use jiff::tz::TimeZone;
 
 use super::decode;
 use crate::cli::failure::{Failure, Result};
+use crate::column::numbers::Decimal;
 use crate::file::input::Input;
 
 /// The format of a file.
@@ -19,6 +21,8 @@ pub(crate) enum FileFormat {
     Csv,
     /// Values separated by tabs.
     Tsv,
+    /// The text format of PostgreSQL's COPY.
+    Postgresql,
     /// JSON objects: one per line, or in an array.
     #[value(alias = "json")]
     Jsonl,
@@ -35,13 +39,6 @@ pub(crate) enum BadRows {
     Skip,
     /// Fill missing values with NULL; stop at all others.
     Pad,
-}
-
-/// The sign before the decimals of a number.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(super) enum Decimal {
-    Point,
-    Comma,
 }
 
 /// Overrides what an import would detect.
@@ -106,6 +103,10 @@ pub(crate) struct TextOptions {
     /// Keep an apostrophe in front of =, +, -, @, a tab or CR, in a file of another program.
     #[arg(long)]
     pub(super) keep_formulas: bool,
+    /// Store times that have an offset as times of this zone, such as UTC or Europe/Berlin, in the
+    /// columns of an existing table.
+    #[arg(long, value_name = "ZONE", value_parser = TimeZone::get)]
+    pub(super) time_zone: Option<TimeZone>,
 }
 
 impl TextOptions {

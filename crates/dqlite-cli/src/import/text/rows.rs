@@ -24,6 +24,8 @@ pub(super) enum Cell<'t> {
     MarkedText(&'t str),
     /// The same for a number.
     MarkedNumber(&'t str),
+    /// The same for a blob, in base64. Only JSON can mark it.
+    MarkedBlob(&'t str),
 }
 
 impl<'t> Cell<'t> {
@@ -36,7 +38,8 @@ impl<'t> Cell<'t> {
             | Self::Text(text)
             | Self::Number(text)
             | Self::MarkedText(text)
-            | Self::MarkedNumber(text) => Some(text),
+            | Self::MarkedNumber(text)
+            | Self::MarkedBlob(text) => Some(text),
         }
     }
 
@@ -51,12 +54,16 @@ impl<'t> Cell<'t> {
     /// The bytes of a blob: hexadecimal between separators, and base64 in JSON. PostgreSQL writes
     /// `\x` and hexadecimal digits in both.
     pub(super) fn blob(self) -> Option<Vec<u8>> {
-        let (Self::Bare(text) | Self::Quoted(text) | Self::Text(text)) = self else {
+        let (Self::Bare(text) | Self::Quoted(text) | Self::Text(text) | Self::MarkedBlob(text)) =
+            self
+        else {
             return None;
         };
         match text.strip_prefix(r"\x") {
             Some(digits) => from_hex(digits),
-            None if matches!(self, Self::Text(_)) => STANDARD.decode(text).ok(),
+            None if matches!(self, Self::Text(_) | Self::MarkedBlob(_)) => {
+                STANDARD.decode(text).ok()
+            }
             None => from_hex(text),
         }
     }

@@ -10,7 +10,7 @@ use super::loaded::{Appended, LoadedTable, staging_table};
 use super::options::{BadRows, TextOptions};
 use super::rejected::Misfits;
 use super::rows::{Cell, RowFile};
-use super::target::{self, TargetColumn};
+use super::target::{self, ShownType, TargetColumn};
 use super::verify;
 use crate::cli::failure::{Context as _, Failure, Result};
 use crate::cli::progress::{Progress, Unit, counted};
@@ -31,8 +31,7 @@ pub(super) struct Loader<'a> {
     pub(super) name: String,
     /// The columns of the table in the cluster; none if it is new.
     pub(super) existing: &'a [TargetColumn],
-    /// The names of those `char(32)` columns that are not for UUIDs.
-    pub(super) with_other_text: &'a [String],
+    pub(super) shown_types: &'a [ShownType],
     pub(super) options: &'a TextOptions,
 }
 
@@ -104,8 +103,8 @@ impl Loader<'_> {
         let guess = |at| TypeGuess::new(targets.get(at).copied());
         let mut guesses: Vec<TypeGuess> = (0..width).map(guess).collect();
         for (guess, target) in guesses.iter_mut().zip(targets) {
-            if self.with_other_text.contains(&target.name) {
-                guess.forget_type();
+            if let Some(shown) = self.shown_types.iter().find(|it| it.name == target.name) {
+                guess.set_type(shown.column_type);
             }
         }
 
@@ -170,7 +169,7 @@ impl Loader<'_> {
             values.extend(has_lines.then_some(Value::Integer(row.line)));
             for (stored, at) in loaded.stored.iter().enumerate() {
                 let cell = row.cells[*at];
-                match columns[*at].value(cell) {
+                match columns[*at].value(cell, self.options.time_zone.as_ref()) {
                     Ok(value) => values.push(value),
                     // Only the columns of an existing table refuse a value.
                     Err(reason) => {

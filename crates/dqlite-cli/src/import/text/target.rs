@@ -1,13 +1,14 @@
 //! The columns of an existing table, to which rows are added.
 
 use dqlite_client::blocking::Transaction;
+use dqlite_proto::ValueRef;
 
 use crate::cli::failure::{Failure, Result};
-use crate::column::ColumnType;
-use crate::column::declared::{self, Declared};
+use crate::column::declared::{self, Affinity, Declared};
+use crate::column::{ColumnType, Kind};
 use crate::file::schema::quoted;
 
-/// The rows of a table that are asked what a `char(32)` column holds.
+/// The rows of a table that are asked what a column holds.
 const SAMPLED_ROWS: usize = 1000;
 
 /// A column of an existing table.
@@ -23,41 +24,12 @@ pub(crate) struct TargetColumn {
     pub(super) is_generated: bool,
 }
 
-/// How SQLite converts the values of a column.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Affinity {
-    Text,
-    Numeric,
-    Real,
-    /// It converts nothing, and is declared for blobs.
-    Blob,
-    /// It converts nothing.
-    None,
-}
-
-impl Affinity {
-    /// SQLite's rules, in its order.
-    fn of(declared: &str) -> Self {
-        let declared = declared.to_uppercase();
-        let has = |parts: &[&str]| parts.iter().any(|part| declared.contains(part));
-        match declared.as_str() {
-            "" | "ANY" => Self::None,
-            _ if has(&["INT"]) => Self::Numeric,
-            _ if has(&["CHAR", "CLOB", "TEXT"]) => Self::Text,
-            _ if has(&["BLOB"]) => Self::Blob,
-            _ if has(&["REAL", "FLOA", "DOUB"]) => Self::Real,
-            _ => Self::Numeric,
-        }
-    }
-
-    pub(super) const fn type_name(self) -> &'static str {
-        match self {
-            Self::Text => "TEXT",
-            Self::Numeric => "NUMERIC",
-            Self::Real => "REAL",
-            Self::Blob | Self::None => "",
-        }
-    }
+/// What the rows of a column show. It is no part of [`TargetColumn`], because the rows may change
+/// during an import.
+pub(crate) struct ShownType {
+    pub(super) name: String,
+    /// `None` if the column is for any text.
+    pub(super) column_type: Option<ColumnType>,
 }
 
 impl TargetColumn {
@@ -65,7 +37,7 @@ impl TargetColumn {
     pub(crate) fn all(transaction: &mut Transaction<'_>, table: &str) -> Result<Vec<Self>> {
         let column = |declared: Declared| Self {
             name: declared.name,
-            affinity: Affinity::of(&declared.type_name),
+            affinity: declared.affinity,
             type_name: declared.type_name,
             column_type: declared.column_type,
             is_required: declared.is_required,
@@ -73,6 +45,11 @@ impl TargetColumn {
         };
         let columns = declared::columns(transaction, table)?;
         Ok(columns.into_iter().map(column).collect())
+    }
+
+    pub(super) fn takes_any_text(&self) -> bool {
+        let kind = self.column_type.map(|column_type| column_type.kind);
+        matches!(kind, None | Some(Kind::Any | Kind::Char32))
     }
 
     /// The column with a name of a header, which has no blanks at its ends.
@@ -84,34 +61,38 @@ impl TargetColumn {
     }
 }
 
-/// The `char(32)` columns that have text of another length. SQLite does not enforce the length, so
-/// a program may keep UUIDs with their hyphens there.
-pub(crate) fn with_other_text(
+/// Asks the rows about each column whose declaration leaves its spelling open.
+pub(crate) fn shown_types(
     transaction: &mut Transaction<'_>,
     table: &str,
     columns: &[TargetColumn],
-) -> Result<Vec<String>> {
-    let mut names = Vec::new();
+) -> Result<Vec<ShownType>> {
+    let mut shown = Vec::new();
     for column in columns {
-        if column.column_type.is_none_or(ColumnType::is_certain) {
+        let Some(declared) = column.column_type.filter(|it| it.depends_on_rows()) else {
             continue;
-        }
+        };
+
+        // No UUID or time is longer.
         let sql = format!(
-            "SELECT count(*) FROM (SELECT {} AS v FROM {} LIMIT {SAMPLED_ROWS}) \
-             WHERE length(v) <> 32",
+            "SELECT substr(v, 1, 64) FROM (SELECT {} AS v FROM {} LIMIT {SAMPLED_ROWS}) \
+             WHERE typeof(v) = 'text'",
             quoted(&column.name),
             quoted(table)
         );
-        if transaction.query_scalar::<i64>(&sql, ())? > 0 {
-            names.push(column.name.clone());
+        let mut texts = Vec::new();
+        for row in transaction.query_stream(&sql, ())? {
+            if let ValueRef::Text(text) = row?.get_ref(0)? {
+                texts.push(String::from_utf8_lossy(text).into_owned());
+            }
         }
-    }
-    Ok(names)
-}
 
-pub(crate) fn is_view(transaction: &mut Transaction<'_>, name: &str) -> Result<bool> {
-    let sql = "SELECT count(*) FROM sqlite_schema WHERE type = 'view' AND name = ? COLLATE NOCASE";
-    Ok(transaction.query_scalar::<i64>(sql, (name,))? > 0)
+        shown.push(ShownType {
+            name: column.name.clone(),
+            column_type: declared.shown_by(&texts),
+        });
+    }
+    Ok(shown)
 }
 
 /// The column of the table for each name.

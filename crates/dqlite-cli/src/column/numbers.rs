@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::net::Ipv4Addr;
 
-use super::options::Decimal;
+use clap::ValueEnum;
 
 /// Characters between thousands in every language.
 const NEUTRAL: [char; 4] = [' ', '\u{a0}', '\u{202f}', '\''];
@@ -12,16 +12,23 @@ const SAFE_DIGITS: usize = 15;
 /// Infinity as programs print it, in lower case.
 const INFINITIES: [&str; 4] = ["inf", "infinity", "1e999", "9.0e+999"];
 
+/// The sign before the decimals of a number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Decimal {
+    Point,
+    Comma,
+}
+
 /// A number that SQLite can store.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Number {
+pub(crate) enum Number {
     Integer(i64),
     Real(f64),
 }
 
 /// How a number is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Notation {
+pub(crate) enum Notation {
     Plain,
     /// With separators between thousands.
     Grouped,
@@ -30,7 +37,7 @@ pub(super) enum Notation {
 }
 
 /// Reads a number. Returns `None` if it is none, or if digits would be lost.
-pub(super) fn read(text: &str, decimal: Decimal) -> Option<(Number, Notation)> {
+pub(crate) fn read(text: &str, decimal: Decimal) -> Option<(Number, Notation)> {
     match read_simple(text, decimal) {
         Some(number) => Some((number, Notation::Plain)),
         None => read_any(text, decimal),
@@ -38,7 +45,7 @@ pub(super) fn read(text: &str, decimal: Decimal) -> Option<(Number, Notation)> {
 }
 
 /// Removes the zeros in front of a number, for a column that cannot hold `007` as a name.
-pub(super) fn unpadded(text: &str) -> Cow<'_, str> {
+pub(crate) fn unpadded(text: &str) -> Cow<'_, str> {
     let text = text.trim();
     let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
     let sign = &text[..text.len() - unsigned.len()];
