@@ -367,7 +367,9 @@ def test_export_keeps_the_only_copy_of_deleted_rows(sql, url, tmp_path):
     ("create", "declared", "value"),
     [(DJANGO, "datetime", "2026-03-01T09:30:00"), (PLAIN, "CHAR(32)", TOKEN)],
 )
-def test_export_of_a_query_keeps_spellings(sql, url, tmp_path, create, declared, value):  # noqa: PLR0917
+def test_export_of_a_query_keeps_spellings(  # noqa: PLR0917
+    sql, url, tmp_path, create, declared, value
+):
     sql(create.format("t", declared))
     sql("INSERT INTO t VALUES (1, ?)", value)
     transfer.export(url, tmp_path / "t.csv", query="SELECT * FROM t")

@@ -58,13 +58,12 @@ impl Signs {
 
     /// Refuses a file whose values depend on its format, if that is open.
     pub(super) fn judge(self) -> Result<()> {
+        let is_open = self.is_likely && !self.is_excluded;
         match self.difference {
-            Some(difference) if self.is_likely && !self.is_excluded => {
-                Err(Failure::usage(format!(
-                    "{difference}. The file may be either. Nothing was imported. --format postgresql \
+            Some(difference) if is_open => Err(Failure::usage(format!(
+                "{difference}. The file may be either. Nothing was imported. --format postgresql \
                  reads it as PostgreSQL's, and --quotes on as TSV"
-                )))
-            }
+            ))),
             _ => Ok(()),
         }
     }
