@@ -12,17 +12,21 @@ from dqlite.exceptions import SessionKilledError
 
 __all__ = [
     "BEGIN_CONCURRENT",
+    "BEGIN_READ_COMMITTED",
     "BEGIN_YIELDING",
     "DUPLICATE_COLUMN",
     "FENCE_CREATE",
     "FENCE_WRITE",
     "HANDSHAKE",
+    "IS_LOCKED",
     "JOB_CHANGES",
     "JOB_LOCK_TIMEOUT",
     "JOB_SCHEMA",
     "JOB_SQL",
     "LEASE_HOLDER",
     "LEASE_SCHEMA",
+    "LOCK",
+    "LOCK_NOWAIT",
     "MAX_CLAIMING_CALLS",
     "MAX_REPEAT_PAUSE",
     "MIGRATION_LEASE",
@@ -67,6 +71,7 @@ __all__ = [
     "__version__",
     "arrow_stream",
     "begins_transaction",
+    "calls_lock_function",
     "check_name",
     "check_payload",
     "code_name",
@@ -91,6 +96,7 @@ __all__ = [
     "setting_scope",
     "single_address",
     "sleep_if_exiting",
+    "spaced_tokens",
     "split",
     "split_lines",
     "statement_kind",
@@ -323,6 +329,12 @@ def begins_transaction(sql: str) -> bool:
 def tokens(sql: str, limit: int | None = None) -> list[str]:
     """The first tokens of a text, without comments and semicolons."""
 
+def spaced_tokens(sql: str) -> list[str]:
+    """All tokens and comments, each with the blanks before it."""
+
+def calls_lock_function(sql: str) -> bool:
+    """Return whether the text calls a function of row locks."""
+
 def strip_comments(sql: str) -> str:
     """The text from its first token that is no comment."""
 
@@ -347,7 +359,11 @@ FENCE_WRITE: str
 FENCE_CREATE: str
 TOKEN_CREATE: str
 BEGIN_CONCURRENT: str
+BEGIN_READ_COMMITTED: str
 BEGIN_YIELDING: str
+IS_LOCKED: str
+LOCK: str
+LOCK_NOWAIT: str
 TAKE_WRITE_LOCK: str
 TOKEN_INSERT: str
 TOKEN_FORGET: str
@@ -765,6 +781,10 @@ class Connection:
     def in_transaction(self) -> bool: ...
     @property
     def holds_write_lock(self) -> bool: ...
+    @property
+    def locks_rows(self) -> bool: ...
+    def needs_whole_lock(self, sql: str) -> bool:
+        """Return whether `sql` would keep the write lock, and so waits for all holders of rows."""
     def needs_write_lock(self, sql: str) -> bool:
         """Return whether `sql` is known to need the write lock, which the session lacks."""
     @property

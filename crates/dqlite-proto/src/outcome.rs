@@ -130,9 +130,9 @@ pub enum FailureKind {
     LeadershipLost,
     /// An error of raft without its own code.
     Raft,
-    /// Another client holds the write lock.
+    /// Another client holds the write lock, or the lock of a row.
     Busy,
-    /// The read transaction is too old to begin writing.
+    /// The read transaction is too old to begin writing, or the transaction had a deadlock.
     BusySnapshot,
     /// Another membership change, or a checkpoint, is going on.
     InProgress,
@@ -334,6 +334,8 @@ pub fn of_failure(failure: &Failure, call: RequestContext) -> FailureVerdict {
             (unknown(call), reads(Retry::Elsewhere, call))
         }
         FailureKind::Raft | FailureKind::Storage => (unknown(call), reads(Retry::Here, call)),
+        // The query has asked not to wait for a row.
+        FailureKind::Busy if failure.code == Code::LOCKED => (Outcome::Refused, Retry::No),
         // A refused COMMIT leaves the transaction open and can be sent again.
         FailureKind::Busy if call.effect == Effect::Commit => (Outcome::Refused, Retry::Here),
         FailureKind::Busy => (Outcome::Refused, whole(Retry::Here, call)),

@@ -35,6 +35,9 @@ pub use self::row::{DqliteColumn, DqliteRow};
 pub use self::transaction::DqliteTransactionManager;
 pub use self::value::{DqliteTypeInfo, DqliteValue, DqliteValueRef};
 
+/// The argument of `begin_with` for a transaction that locks only the rows that it writes.
+pub const BEGIN_READ_COMMITTED: &str = dqlite_client::proto::sql::BEGIN_READ_COMMITTED;
+
 /// The database, in the place of `sqlx::Sqlite`.
 #[derive(Debug)]
 pub struct Dqlite;

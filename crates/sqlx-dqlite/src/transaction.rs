@@ -18,8 +18,9 @@ impl TransactionManager for DqliteTransactionManager {
 
     async fn begin(connection: &mut DqliteConnection, statement: Option<SqlStr>) -> Result<()> {
         connection.depth += 1;
-        let is_concurrent =
-            (statement.as_ref()).is_some_and(|it| sql::is_begin_concurrent(it.as_str()));
+        let text = statement.as_ref().map_or("", SqlStr::as_str);
+        let is_concurrent = sql::is_begin_concurrent(text);
+        let is_read_committed = sql::is_begin_read_committed(text);
         let behavior = match (statement, connection.depth) {
             _ if connection.session.has_sql_transaction() => return Err(Error::BeginFailed),
             (None, 1) => Behavior::Deferred,
@@ -30,6 +31,8 @@ impl TransactionManager for DqliteTransactionManager {
 
         let begun = if is_concurrent {
             connection.session.begin_concurrent().await
+        } else if is_read_committed {
+            connection.session.begin_read_committed().await
         } else {
             connection.session.begin(behavior).await
         };

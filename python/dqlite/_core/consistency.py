@@ -50,8 +50,8 @@ def can_switch(own: Consistency, wanted: Consistency) -> bool:
 def connection_for(connection: Any, level: ReadLevel | None, sql: str) -> Any:
     """Return the connection that runs `sql` if reads have this level: for the ORMs.
 
-    Writes, transactions and statements about the session itself stay on `connection`. So does
-    everything at a level to which it can switch; see `session_state.confirming`.
+    Writes, locks, transactions and statements about the session itself stay on `connection`. So
+    does everything at a level to which it can switch; see `session_state.confirming`.
     """
     if level is None or connection.in_transaction:
         return connection
@@ -60,7 +60,7 @@ def connection_for(connection: Any, level: ReadLevel | None, sql: str) -> Any:
         return connection
     if _native.statement_verb(sql) not in {"select", "values"}:
         return connection
-    if not _OF_SESSION.isdisjoint(pairwise(words(sql))):
+    if _native.calls_lock_function(sql) or not _OF_SESSION.isdisjoint(pairwise(words(sql))):
         return connection
     return connection.with_consistency(
         level.consistency,

@@ -1,7 +1,8 @@
 """The transactions that enclose the running code, and cannot end before it returns.
 
 A nested `run_transaction` on another connection must not wait for their write lock. Nor must a
-second alias of Django, or a second session of SQLAlchemy.
+second alias of Django, or a second session of SQLAlchemy. Locks on rows stop only a transaction
+that wants to keep the write lock. Only the node knows whether a write needs one of those rows.
 
 Only the same thread or task counts, in the same context. A new task inherits the context, but its
 creator may not wait for it. And FastAPI gives a thread another request, in another context, while
@@ -86,7 +87,7 @@ def check_pool(pool: PoolState[Any, Any], mode: str) -> None:
 
     if locks_at_begin(mode):
         for one in of_pool:
-            if one.core.holds_write_lock:
+            if one.core.holds_locks:
                 raise lock_error(one)
 
 
@@ -112,8 +113,8 @@ def lock_error(holder: Enclosing) -> exceptions.BusyError:
     """Return the error of a call that needs the lock of `holder`. No retry could succeed."""
     text = (
         "database is locked: run_transaction would wait for its own caller, whose transaction "
-        f"holds the write lock of {holder.core.options.config.database!r}; do this work with the "
-        "connection or session of the enclosing transaction, or after that transaction"
+        f"holds {_locks_of(holder)}; do this work with the connection or session of the enclosing "
+        "transaction, or after that transaction"
     )
     return exceptions.BusyError(text, outcome="not_sent", retry="no")
 
@@ -124,14 +125,18 @@ def refuse_lock_of_thread(core: Executor, sql: str) -> None:
     if holder is None:
         return
 
-    options = holder.core.options
     text = (
-        f"database is locked: this thread holds the write lock of {options.config.database!r} in "
-        f"a transaction of another connection ({options.name!r}), so it would wait for itself. "
-        "The statement has not run; use that connection or session, or end its transaction first"
+        f"database is locked: this thread holds {_locks_of(holder)} in a transaction of another "
+        f"connection ({holder.core.options.name!r}), so it would wait for itself. The statement "
+        "has not run; use that connection or session, or end its transaction first"
     )
     code = _native.code_names()["SQLITE_BUSY"]
     raise exceptions.BusyError(text, code, outcome="not_sent", retry="no")
+
+
+def _locks_of(holder: Enclosing) -> str:
+    locks = "locks on rows" if holder.core.locks_rows else "the write lock"
+    return f"{locks} of {holder.core.options.config.database!r}"
 
 
 def _check_statement(core: Executor, sql: str) -> None:
@@ -148,6 +153,8 @@ def _awaited_transaction(core: Executor, sql: str) -> Enclosing | None:
     for other in transactions():
         is_rival = other.core is not core and _is_same_database(core, other.core)
         if is_rival and other.core.holds_write_lock:
+            return other
+        if is_rival and other.core.locks_rows and core.session.needs_whole_lock(sql):
             return other
     return None
 

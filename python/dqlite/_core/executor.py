@@ -556,7 +556,7 @@ class Executor(SessionState):
             timer.over(self.loggers, self.address, answer, error)
 
     def _note_thread_has_lock(self) -> None:
-        """Take note that the transaction of this thread has taken the write lock."""
+        """Take note that the transaction of this thread has taken a lock."""
 
     def _follow_success(self, sql: str) -> None:
         self._follow_transaction(sql)
@@ -572,7 +572,7 @@ class Executor(SessionState):
         fate = self.fate
         if self.in_transaction:
             fate.state = "open"
-            if self.belongs_to_thread and not fate.encloses_thread and self.holds_write_lock:
+            if self.belongs_to_thread and not fate.encloses_thread and self.holds_locks:
                 fate.encloses_thread = True
                 self._note_thread_has_lock()
         elif fate.state == "open":

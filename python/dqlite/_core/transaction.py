@@ -21,7 +21,7 @@ from dqlite._sql.parameters import is_repeatable
 if TYPE_CHECKING:
     from typing_extensions import Self
 
-Mode = Literal["immediate", "concurrent", "deferred", "exclusive"]
+Mode = Literal["immediate", "concurrent", "read_committed", "deferred", "exclusive"]
 
 T = TypeVar("T")
 
@@ -33,7 +33,8 @@ _SAVEPOINTS: Final = count(1)
 def begin(mode: Mode) -> str:
     """Return the BEGIN statement; ProgrammingError for an unknown mode."""
     if mode not in _MODES:
-        text = f"mode must be immediate, concurrent, deferred or exclusive, got {mode!r}"
+        known = "immediate, concurrent, read_committed, deferred or exclusive"
+        text = f"mode must be {known}, got {mode!r}"
         raise exceptions.ProgrammingError(text)
     return begin_statement(mode)
 
@@ -69,6 +70,7 @@ class Block:
     ) -> None:
         """Made by `Connection.transaction`; nothing is sent."""
         self._begin = begin(mode)
+        self._mode: Mode = mode
         self._core = core
         self._borrower = core.borrower
         self._readonly = readonly
@@ -138,7 +140,7 @@ class Block:
         self._check_borrower()
 
         if not (self._readonly or self._is_part_of_call):
-            await send_unsent_begin(self._core, self._begin_timeout)
+            await send_unsent_begin(self._core, self._mode, self._begin_timeout)
 
     async def commit(self) -> None:
         """Send COMMIT, or RELEASE for a savepoint; roll back and raise if that fails."""
@@ -293,11 +295,13 @@ class Block:
             enclosing.leave(entered)
 
 
-async def send_unsent_begin(core: Executor, timeout: Timeout) -> None:
+async def send_unsent_begin(core: Executor, mode: Mode, timeout: Timeout) -> None:
     """Call this before a block of the program, which would outlast the framework's rollback."""
     control = None if core.in_transaction else core.unsent_begin()
     if control is not None:
-        await core.perform_for_block(begin("immediate"), timeout)
+        # The rest of the framework's transaction must have no conflict, and see each commit.
+        sql = begin(mode if mode == "read_committed" else "immediate")
+        await core.perform_for_block(sql, timeout)
         # The BEGIN precedes the block's first statement, which is now a savepoint.
         core.fate.note_implicit_begin(control, "SAVEPOINT")
 

@@ -11,7 +11,7 @@ LEGACY_TRANSACTION_CONTROL: Final = -1
 """The value of ``autocommit`` with which only writes begin a transaction."""
 
 SessionMode: TypeAlias = Literal[
-    "auto", "immediate", "concurrent", "deferred", "exclusive", "read_only"
+    "auto", "immediate", "concurrent", "read_committed", "deferred", "exclusive", "read_only"
 ]
 """How a transaction begins with ``autocommit=False``.
 
@@ -22,6 +22,11 @@ all transactions.
 
 _LEVELS: Final = {"": "DEFERRED", "DEFERRED": "DEFERRED"}
 _LEVELS.update({word: word for word in ("IMMEDIATE", "CONCURRENT", "EXCLUSIVE")})
+_LEVELS.update(dict.fromkeys(("READ COMMITTED", "READ_COMMITTED"), "READ_COMMITTED"))
+_OWN_BEGINS: Final = {
+    "CONCURRENT": _native.BEGIN_CONCURRENT,
+    "READ_COMMITTED": _native.BEGIN_READ_COMMITTED,
+}
 _READING: Final = frozenset({"select", "values", "explain"})
 # These cannot run in a transaction, end one, or concern the connection instead of the data.
 _OUTSIDE: Final = frozenset(
@@ -31,13 +36,13 @@ _STORED_SETTINGS: Final = frozenset({"application_id", "schema_version", "user_v
 
 
 TAKE_WRITE_LOCK: Final = _native.TAKE_WRITE_LOCK
-"""Makes a concurrent transaction take the write lock, as any PRAGMA does, and does nothing else."""
+"""Makes the open transaction take the write lock until its end, and does nothing else."""
 
 
 def begin_statement(mode: str) -> str:
     """Return the BEGIN of a mode, which is in any case."""
     word = mode.upper()
-    return _native.BEGIN_CONCURRENT if word == "CONCURRENT" else f"BEGIN {word}"
+    return _OWN_BEGINS.get(word, f"BEGIN {word}")
 
 
 def locks_at_begin(mode: str) -> bool:
@@ -112,7 +117,7 @@ class TransactionControl:
 
     @property
     def isolation_level(self) -> str | None:
-        """IMMEDIATE, CONCURRENT, EXCLUSIVE, DEFERRED, ``""`` (deferred) or None."""
+        """IMMEDIATE, CONCURRENT, READ COMMITTED, EXCLUSIVE, DEFERRED, ``""`` (deferred) or None."""
         return self._isolation_level
 
     @isolation_level.setter
@@ -166,6 +171,10 @@ class TransactionControl:
         if in_transaction:
             self.check(verb, writes=writes)
             return None
+
+        # Locks would end with a query that runs alone.
+        if verb == "select" and _native.calls_lock_function(sql):
+            return self.begin_before("update", writes=True)
         return self.begin_before(verb, writes=writes) if self.begins_before(sql) else None
 
     def begins_before(self, sql: str) -> bool:

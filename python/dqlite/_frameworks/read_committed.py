@@ -1,8 +1,9 @@
 """What Django and SQLAlchemy share of the isolation level READ COMMITTED. No I/O.
 
 Before a transaction's first write, each query runs alone. The first write or locking query begins
-an immediate transaction. A savepoint before that is not sent, because it would begin a snapshot.
-The beginning of the transaction stands for that savepoint. `short_lock` saves round trips.
+a transaction that locks rows. A savepoint before that is not sent, because it would begin a
+snapshot. The beginning of the transaction stands for that savepoint. `short_lock` saves round
+trips, and `locking` makes a query lock its rows.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from typing import Final
 READ_COMMITTED: Final = "READ COMMITTED"
 
 BUSY_TIMEOUT_S: Final = 25.0
-"""The default wait for the write lock at this level, where nothing retries after a timeout.
+"""The default wait for a lock at this level, where nothing retries after a timeout.
 
 A holder whose machine is lost keeps the lock for 12 s, and gunicorn ends a request after 30 s.
 """

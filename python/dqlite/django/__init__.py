@@ -27,7 +27,7 @@ OPTIONS accepts the options of `dqlite.connect` and either ``isolation_level`` o
 If the settings name no mode, the outermost `atomic` takes the write lock at its start. Until its
 first write or ``select_for_update()``, it yields the lock to writers that have waited long. With
 ``ATOMIC_REQUESTS``, the block of a GET, HEAD or OPTIONS request is deferred. At READ COMMITTED,
-`atomic` takes the write lock at its first write or ``select_for_update()``.
+`atomic` locks the rows that it writes, and those of ``select_for_update()``.
 
 With ``"CONCURRENT"``, Django's own blocks take the lock at the start, unless they are inside
 another block. So ``get_or_create()``, ``delete()``, ``add()``, sessions and the admin have no

@@ -34,7 +34,7 @@ from dqlite.django._migrations.state import MigrationState
 from dqlite.django._raw_rows import ConvertingCursor
 from dqlite.django._settings import checks, server
 from dqlite.django._settings.shared_options import shared_options
-from dqlite.django._sql import letter_case
+from dqlite.django._sql import letter_case, locking
 from dqlite.django._transactions import atomic_requests, requests
 from dqlite.django._transactions.driver import DriverConnection
 from dqlite.django._transactions.modes import Purpose, TransactionModes
@@ -42,7 +42,7 @@ from dqlite.django.client import DatabaseClient
 from dqlite.django.creation import DatabaseCreation
 from dqlite.django.features import DatabaseFeatures
 from dqlite.django.introspection import DatabaseIntrospection
-from dqlite.django.operations import FOR_UPDATE, DatabaseOperations
+from dqlite.django.operations import DatabaseOperations
 from dqlite.django.schema import DatabaseSchemaEditor
 
 __all__ = ["CursorWrapper", "DatabaseWrapper"]
@@ -443,11 +443,8 @@ class CursorWrapper(dbapi.Cursor):
         """Run one statement; without parameters the text is sent unchanged."""
         backend, is_ordinary = self.backend, self._is_ordinary()
 
-        # Before the first write, the driver itself sends the BEGIN together with such a query.
-        if backend is not None and isinstance(query, str) and FOR_UPDATE in query:
-            driver: Any = self._connection
-            if not (is_ordinary and driver.is_before_first_write):
-                backend.take_write_lock()
+        if backend is not None and isinstance(query, str) and locking.has_mark(query):
+            backend.take_write_lock()
 
         sql, values = _for_driver(query, params)
         if is_ordinary:

@@ -12,7 +12,8 @@ from django.db import OperationalError
 from django.db.models.expressions import RawSQL
 from django.db.models.sql import compiler
 
-from dqlite.django._sql import decimals, letter_case
+from dqlite._frameworks.locking import Lock
+from dqlite.django._sql import decimals, letter_case, locking
 from dqlite.django._sql.expressions import REPLACEABLE, compiled
 
 __all__ = [
@@ -34,19 +35,32 @@ _LACKING: Final = re.compile(
 class SQLCompiler(compiler.SQLCompiler):
     """Django's compiler, with plain SQL for functions that are Python code in SQLite."""
 
+    _lock: Lock | None = None
+    """The rows that the query locks, at READ COMMITTED."""
+
     def execute_sql(self, *args: Any, **kwargs: Any) -> Any:
-        """Run the statement; select_for_update() takes the write lock first."""
+        """Run the statement. Without row locks, select_for_update() takes the write lock first."""
         if self._lacks_mark_of_lock():
             self.connection.take_write_lock()
         return self._run(partial(super().execute_sql, *args, **kwargs))
 
     def as_sql(self, *args: Any, **kwargs: Any) -> Any:
-        """Return the SQL and its parameters. A subquery that asks for a lock gets a mark."""
+        """Return the SQL and its parameters, with the calls or the mark of a lock."""
+        self._lock = None
         sql, params = super().as_sql(*args, **kwargs)
 
-        if self.query.subquery and self._lacks_mark_of_lock():
+        if self._lock is not None:
+            sql = locking.with_lock(sql, self._lock)
+        elif self.query.subquery and self._lacks_mark_of_lock():
             sql = f"{sql} {self.connection.ops.for_update_sql()}"
         return sql, params
+
+    def get_from_clause(self) -> Any:
+        """Return the tables of the query. Afterwards, Django forgets the joins of its ordering."""
+        clause = super().get_from_clause()
+        if self.query.select_for_update and self.connection.features.has_select_for_update:
+            self._lock = locking.lock_of(self)
+        return clause
 
     def compile(self, node: Any) -> Any:
         """Return the SQL of an expression and its parameters."""

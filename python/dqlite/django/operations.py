@@ -14,11 +14,9 @@ from django.db.backends.sqlite3 import operations as sqlite
 
 from dqlite.django._sql import temporal, time_zones
 from dqlite.django._sql.expressions import Compiled, named
+from dqlite.django._sql.locking import FOR_UPDATE
 
 __all__ = ["DatabaseOperations"]
-
-FOR_UPDATE: Final = "/* FOR UPDATE */"
-"""SQLite has no such clause. A cursor takes the write lock for a statement with this comment."""
 
 _ARGUMENTS: Final = ("\0a", "\0b")
 """Stand for arguments in an expression. SQL cannot contain NUL."""
@@ -30,7 +28,7 @@ class DatabaseOperations(sqlite.DatabaseOperations):
     compiler_module = "dqlite.django.compiler"
 
     def for_update_sql(self, *args: Any, **kwargs: Any) -> str:
-        """Return the same mark for each kind of lock: a database has only its write lock."""
+        """Return the same mark for each kind of lock, because SQLite has no such clause."""
         return FOR_UPDATE
 
     def date_extract_sql(self, lookup_type: str, sql: str, params: Any) -> Any:

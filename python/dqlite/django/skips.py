@@ -54,10 +54,6 @@ SKIPS_AT_READ_COMMITTED: Final[dict[str, set[str]]] = {
         f"{_SQLITE}.tests.TestTransactionMode.test_invalid_transaction_mode",
         f"{_SQLITE}.tests.TestTransactionMode.test_valid_transaction_modes",
     },
-    "The test needs locks of single rows; a database has only its write lock.": {
-        "get_or_create.tests.UpdateOrCreateTransactionTests.test_creation_in_transaction",
-        f"{_LOCKS}.test_skip_locked_skips_locked_rows",
-    },
     "The test expects a lock for raw SQL outside a transaction.": {
         f"{_LOCKS}.test_raw_lock_not_available",
     },

@@ -18,17 +18,17 @@ takes the write lock. An engine survives a fork, and several ``asyncio.run()`` c
 .. rubric:: Transactions
 
 Unlike with ``sqlite://``, a rollback also undoes a first ``begin_nested()``, and a first write that
-begins with ``WITH``. With ``isolation_level="READ COMMITTED"``, a transaction has no conflicts,
-also in ``begin_nested()``.
+begins with ``WITH``. With ``isolation_level="READ COMMITTED"``, a transaction locks the rows that
+it writes, and those of ``with_for_update()``.
 
 ``isolation_level`` is set in ``create_engine`` or in execution options. The recipes in SQLAlchemy's
 SQLite documentation work too: ``connect_args={"autocommit": False}``, or ``isolation_level = None``
 on the driver with ``BEGIN`` in a ``begin`` event. `run_transaction` and the execution option
 ``dqlite_session_mode`` override the ``session_mode`` of the URL.
 
-``with_for_update()``, which ``sqlite://`` ignores, takes the write lock. Inside an open deferred
-transaction it fails, as a first write does, if the transaction's reads have changed. An
-upstream leader takes no lock there.
+At other levels, ``with_for_update()``, which ``sqlite://`` ignores, takes the write lock. Inside an
+open deferred transaction it fails, as a first write does, if the transaction's reads have changed.
+An upstream leader takes no lock there.
 
 After a failover, a ``Connection`` gets its isolation level and session mode back with its next
 statement. A raw cursor before that lacks them.

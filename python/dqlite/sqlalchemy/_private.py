@@ -188,6 +188,18 @@ def is_temporary(table: Any) -> bool:
     return any(prefix.upper() in {"TEMP", "TEMPORARY"} for prefix in table._prefixes)
 
 
+def lock_options(select: Any) -> Any:
+    """Return the arguments of a query's ``with_for_update``, or None."""
+    _require(select, "_for_update_arg")
+    return select._for_update_arg
+
+
+def current_froms(compiler: Any) -> set[Any]:
+    """Return the joins, tables and subqueries in the FROM of the query that is being compiled."""
+    _require(compiler, "stack")
+    return set(compiler.stack[-1]["asfrom_froms"])
+
+
 def wrap_run_migrations(wrapper: Callable[..., None]) -> None:
     """Let ``MigrationContext.run_migrations`` call ``wrapper(original, context, **kw)``."""
     from alembic.runtime.migration import MigrationContext  # noqa: PLC0415 - optional

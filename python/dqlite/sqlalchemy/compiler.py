@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Any, Literal
+from typing import Any
 
 from sqlalchemy import exc, types
 from sqlalchemy.dialects.sqlite import base as sqlite
+
+from dqlite._frameworks.locking import Lock
+from dqlite.sqlalchemy import _locking
 
 __all__ = ["DqliteCompiler", "DqliteTypeCompiler"]
 
@@ -13,12 +16,19 @@ __all__ = ["DqliteCompiler", "DqliteTypeCompiler"]
 class DqliteCompiler(sqlite.SQLiteCompiler):
     """SQLite's compiler, with the regular expressions that are built into nodes."""
 
-    is_for_update = False
+    locks: tuple[Lock, ...] = ()
+    """What each FOR UPDATE asks for, in the order of their marks' numbers."""
 
-    def for_update_clause(self, select: Any, **kw: Any) -> Literal[""]:
-        """Note that the statement needs the write lock; SQLite has no FOR UPDATE."""
-        self.is_for_update = True
-        return ""
+    def for_update_clause(  # pyright: ignore[reportIncompatibleMethodOverride]
+        self, select: Any, **kw: Any
+    ) -> str:
+        """Return a mark. The text is shared by connections of all levels; see `_locking`."""
+        self.locks += (_locking.lock_of(self, select),)
+        return _locking.mark(len(self.locks) - 1)
+
+    def __str__(self) -> str:
+        """Return the SQL without the marks of FOR UPDATE."""
+        return _locking.without_marks(super().__str__(), self.locks)
 
     def visit_regexp_match_op_binary(self, binary: Any, operator: Any, **kw: Any) -> str:
         """Return REGEXP, or a call of ``regexp_like`` if there are flags."""

@@ -78,7 +78,8 @@ def run_transaction(
     `work` may run several times, so it must have no effects outside the database. It runs again if
     the database was locked or the leader was lost before the COMMIT: at most `attempts` times,
     with no new attempt after `timeout` seconds. With the mode ``auto``, a unit that only reads
-    takes no lock and needs no COMMIT. With ``concurrent``, a retry holds the write lock.
+    takes no lock and needs no COMMIT. With ``concurrent``, a retry holds the write lock. With
+    ``read_committed``, each attempt locks only its rows, and a deadlock is retried.
 
     The transaction also begins at the isolation level ``AUTOCOMMIT``. `work` must not commit, and
     should undo a step with ``begin_nested()``. If it goes on after ``session.rollback()``, the rest
@@ -411,7 +412,7 @@ def _level_of(session: Session) -> str:
 
 def _check_pool(session: Session, mode: SessionMode) -> None:
     """Raise before the wait for a connection: all others may be waiting for the caller's lock."""
-    holders = [one for one in enclosing.transactions() if one.core.holds_write_lock]
+    holders = [one for one in enclosing.transactions() if one.core.holds_locks]
     if not holders or not locks_at_begin(mode):
         return
 

@@ -664,7 +664,9 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
 
         `mode` is that of BEGIN: ``"immediate"`` takes the write lock at once, ``"deferred"`` at the
         first write, and ``"concurrent"`` at the commit, which fails if a result has changed by
-        then. With `readonly` the transaction is deferred, and a write is a ProgrammingError.
+        then. ``"read_committed"`` locks only the rows that it writes, and each statement sees the
+        newest commits. With `readonly` the transaction is deferred, and a write is a
+        ProgrammingError.
 
         Inside an open transaction, also one that another thread or task has begun, the block is a
         savepoint with the name `savepoint_name`, and its end commits nothing.
@@ -693,8 +695,8 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
         """Run ``await fn(connection, *args)`` in a transaction and return its result.
 
         `fn` may run several times, so it must have no side effects outside the database. It is
-        retried after BUSY, a failover or a lost session, with at most `attempts` attempts in
-        `timeout` seconds. In the mode ``"concurrent"``, a retry holds the write lock.
+        retried after BUSY, a deadlock, a failover or a lost session, with at most `attempts`
+        attempts in `timeout` seconds. In the mode ``"concurrent"``, a retry holds the write lock.
 
         After a failover during COMMIT, the next leader tells whether it has taken effect. That
         stays unknown after a timeout, if only the connection breaks, and with upstream nodes. The
@@ -716,7 +718,7 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
             return await fn(self, *args)
 
         limits = _transaction_retry.TransactionAttempts(attempts, timeout, token, if_applied)
-        await send_unsent_begin(self._core, timeout)
+        await send_unsent_begin(self._core, mode, timeout)
         done: T = await _transaction_retry.run_transaction(self._core, work, mode, limits)
         return done
 

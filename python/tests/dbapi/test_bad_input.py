@@ -127,7 +127,7 @@ OPTIONS = [
     {"connect_timeout": math.inf},
     {"types": "guess"},
     {"autocommit": 5},
-    {"isolation_level": "READ COMMITTED"},
+    {"isolation_level": "REPEATABLE READ"},
     {"isolation_level": 5},
     {"tls": 5},
 ]

@@ -187,6 +187,14 @@ def test_subquery_takes_its_lock(check: Check, mode: str) -> None:
     check("lock_in_subquery", program=AT_FIRST_WRITE, transaction_mode=mode)
 
 
-@pytest.mark.parametrize("options", [{}, READ_COMMITTED], ids=str)
-def test_thread_does_not_wait_for_its_own_lock(check: Check, options: dict) -> None:
-    check("second_alias_fails_at_once", program=AT_FIRST_WRITE, **options)
+def test_thread_does_not_wait_for_its_own_lock(check: Check) -> None:
+    check("second_alias_fails_at_once", program=AT_FIRST_WRITE)
+
+
+def test_read_committed_locks_the_rows_of_a_query(check: Check) -> None:
+    check(
+        *("queries_lock_their_rows", "options_of_a_lock", "second_alias_writes"),
+        "serializable_work_takes_the_write_lock",
+        program=PROGRAM.with_name("row_locks.py"),
+        **READ_COMMITTED,
+    )

@@ -202,10 +202,24 @@ def patient(url):
 
 
 @pytest.mark.parametrize("level", ["READ COMMITTED", "AUTOCOMMIT"])
-def test_second_writer_of_a_thread_fails_at_once(patient, rival, level):
+def test_second_writer_of_a_thread_goes_on_beside_locked_rows(patient, rival, level):
     with patient.connect() as first, patient.connect() as second:
         second.execution_options(isolation_level=level)
         first.execute(ADD)
+        second.execute(sa.insert(counter).values(id=2, n=7))
+        second.commit()
+        assert rival.connection.fetchval("SELECT sum(n) FROM counter") == 7
+
+        with pytest.raises(exc.OperationalError, match="this thread holds locks on rows"):
+            second.exec_driver_sql("BEGIN IMMEDIATE")
+
+
+@pytest.mark.parametrize("level", ["READ COMMITTED", "AUTOCOMMIT"])
+def test_second_writer_of_a_thread_fails_at_once_beside_the_write_lock(patient, rival, level):
+    with patient.connect() as first, patient.connect() as second:
+        second.execution_options(isolation_level=level)
+        first.execute(ADD)
+        first.exec_driver_sql("PRAGMA dqlite_write_lock")
         assert second.scalar(READ) == 0
         with pytest.raises(exc.OperationalError, match="this thread holds the write lock"):
             second.execute(ADD)

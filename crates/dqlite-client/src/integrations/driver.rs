@@ -96,6 +96,12 @@ impl Session {
             .await
     }
 
+    /// Begins a transaction that locks rows.
+    pub async fn begin_read_committed(&mut self) -> Result<()> {
+        let begin = dqlite_proto::sql::BEGIN_READ_COMMITTED;
+        self.0.core.begin_with(begin).await
+    }
+
     /// Creates the savepoint of the next level.
     pub async fn save(&mut self) -> Result<()> {
         self.0.core.save().await.map(drop)

@@ -97,6 +97,8 @@ impl<'s> Statement<'s> {
         let (mut whole, mut all) = (Self::of_form(Form::Batch), Params::new());
         whole.sql = texts.join("; ").into();
         let fits = batch::may_group(parts.clone().map(|(one, _)| (one.kind, one.or_rollback)))
+            // A session adapts such calls to its leader, but not inside a BATCH.
+            && !sql::calls_lock_function(&whole.sql)
             && parts.all(|(one, params)| batch::push_statement(&mut all, &one.sql, params).is_ok())
             && all.as_ref().size(1) < batch::REQUEST_BYTES_MAX;
         (whole, fits.then_some(all))

@@ -43,6 +43,8 @@ pub struct Policy {
     pub has_token: bool,
     /// True if the first attempt is a concurrent transaction. The others have `behavior`.
     pub is_concurrent: bool,
+    /// True if each attempt locks rows, and `behavior` does not apply.
+    pub is_read_committed: bool,
 }
 
 impl Default for Policy {
@@ -54,6 +56,7 @@ impl Default for Policy {
             timeout: Duration::from_secs(30),
             has_token: false,
             is_concurrent: false,
+            is_read_committed: false,
         }
     }
 }
@@ -68,10 +71,20 @@ impl Policy {
         }
     }
 
+    /// Like the default, but each attempt locks only its rows. A deadlock is retried.
+    pub fn read_committed() -> Self {
+        Self {
+            is_read_committed: true,
+            ..Self::default()
+        }
+    }
+
     /// The statement that begins the next attempt.
     pub(crate) const fn begin(&self) -> &'static str {
         if self.is_concurrent {
             dqlite_proto::sql::BEGIN_CONCURRENT
+        } else if self.is_read_committed {
+            dqlite_proto::sql::BEGIN_READ_COMMITTED
         } else {
             self.behavior.sql()
         }

@@ -14,7 +14,8 @@
 //! ```
 //!
 //! The bits stand for INTERRUPT, for nothing, and for the requests 20 to 33. Clients of
-//! version 0.4.0 read both the bits and the list.
+//! version 0.4.0 read both the bits and the list. The number 255 in the list is no request: it
+//! stands for [row locks](Capabilities::locks_rows).
 //!
 //! The flags of an OPEN and the id of a CLIENT, which upstream servers ignore, have the same mark.
 
@@ -27,6 +28,8 @@ pub const HEARTBEAT_MS: u32 = 15_000;
 
 const MARK: u64 = 0x6471;
 const FIRST_EXTENSION: u8 = RequestKind::BATCH.0;
+/// No request has this number. Clients ignore the numbers that they do not know.
+const ROW_LOCKS: RequestKind = RequestKind(u8::MAX);
 
 /// The features of a server beyond the protocol. [`supports`](Self::supports) answers for any
 /// request.
@@ -47,7 +50,7 @@ impl Feature {
 }
 
 impl Capabilities {
-    /// The features of our nodes: they interrupt statements, and answer all extensions.
+    /// The features of our nodes: they interrupt statements, answer all extensions, and lock rows.
     pub const NODE: Self = {
         let mut all = Self::of_bits(0).set(Feature::INTERRUPT, true);
         let mut number = u8::MAX;
@@ -56,7 +59,7 @@ impl Capabilities {
             all = all.set(Feature::of(kind), kind.name().is_some());
             number -= 1;
         }
-        all
+        all.with(ROW_LOCKS)
     };
 
     /// Decodes the number of a WELCOME, without the list. An upstream server has no features.
@@ -134,6 +137,12 @@ impl Capabilities {
     /// Returns true if the server answers STATUS requests.
     pub const fn has_status(self) -> bool {
         self.supports(RequestKind::STATUS)
+    }
+
+    /// Returns true if the server has the functions of [`locking`](crate::sql::locking). Other
+    /// servers run [`BEGIN_READ_COMMITTED`](crate::sql::BEGIN_READ_COMMITTED) with one writer.
+    pub const fn locks_rows(self) -> bool {
+        self.supports(ROW_LOCKS)
     }
 
     /// The same features, and local reads.
@@ -249,6 +258,12 @@ mod tests {
             let one = Capabilities::default().with(RequestKind(number));
             assert_eq!(one.to_welcome(), mark(4 << (number - 20), HEARTBEAT_MS));
         }
+    }
+
+    #[test]
+    fn row_locks_are_no_request() {
+        assert!(Capabilities::NODE.locks_rows() && ROW_LOCKS.name().is_none());
+        assert!(!Capabilities::from_welcome(Capabilities::NODE.to_welcome()).locks_rows());
     }
 
     #[test]

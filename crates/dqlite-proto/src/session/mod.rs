@@ -267,6 +267,33 @@ impl Session {
     ///
     /// After an error nothing was queued or changed.
     pub fn queue(&mut self, request: &Request<'_>) -> Result<Ticket, Violation> {
+        if self.capabilities.locks_rows() {
+            self.queue_unchanged(request)
+        } else {
+            self.queue_for_one_writer(request)
+        }
+    }
+
+    /// Each session does this for itself, because a failover can bring an older leader.
+    fn queue_for_one_writer(&mut self, request: &Request<'_>) -> Result<Ticket, Violation> {
+        let (Request::ExecSql { sql, .. }
+        | Request::QuerySql { sql, .. }
+        | Request::Prepare { sql }) = *request
+        else {
+            return self.queue_unchanged(request);
+        };
+        let Some(sql) = &sql::without_lock_functions(sql) else {
+            return self.queue_unchanged(request);
+        };
+
+        self.queue_unchanged(&match *request {
+            Request::ExecSql { params, .. } => Request::ExecSql { sql, params },
+            Request::QuerySql { params, .. } => Request::QuerySql { sql, params },
+            _ => Request::Prepare { sql },
+        })
+    }
+
+    fn queue_unchanged(&mut self, request: &Request<'_>) -> Result<Ticket, Violation> {
         self.check(request)?;
         self.check_rowid(request)?;
         let schema = request.schema(self.class.unwrap_or_default())?;
@@ -358,8 +385,23 @@ impl Session {
             // A write to a temporary table needs no lock.
             WriteLock::AtFirstWrite => kind.counts_rows() && !self.attachment.has_other_schemas,
             WriteLock::AtCommit if kind == StatementKind::Commit => true,
-            WriteLock::NotNeeded | WriteLock::AtCommit | WriteLock::ForEachWrite => false,
+            // The BEGIN has counted for the writes of rows, because they follow it at once.
+            WriteLock::ForEachWrite => matches!(
+                kind,
+                StatementKind::Alter | StatementKind::Create | StatementKind::Drop
+            ),
+            WriteLock::NotNeeded | WriteLock::AtCommit => false,
         }
+    }
+
+    /// Returns true if this statement also keeps that lock, and so waits for all holders of rows.
+    pub fn needs_whole_lock(&self, kind: StatementKind, sql: &str) -> bool {
+        let keeps_lock = match kind {
+            StatementKind::Begin => !sql::is_begin_read_committed(sql),
+            StatementKind::Commit => false,
+            _ => self.transaction.is_open(),
+        };
+        keeps_lock && self.needs_write_lock(kind, sql)
     }
 
     /// Queues two probes for the class of the server. Their replies are handled internally; before

@@ -14,10 +14,11 @@ use super::statement_class::{Class, takes_lock};
 use super::transaction::Transaction;
 use super::{Pending, Purpose, Session, Ticket};
 use crate::error::Violation;
+use crate::extensions::transaction_status::{TransactionStatus, WriteLock};
 use crate::message::{Request, RequestKind, Response};
 use crate::outcome::FailureKind;
 use crate::params::Params;
-use crate::sql::StatementKind;
+use crate::sql::{self, StatementKind};
 
 /// The settings after which a query can have another result. The near session lacks all settings.
 const QUERY_SETTINGS: [&str; 5] = [
@@ -105,6 +106,7 @@ impl Route {
 
         let is_near = match (place, kind) {
             (Place::LostTransaction, Commit | Rollback) => return Self::Nowhere,
+            (_, Select | Values) if sql::calls_lock_function(sql) => false,
             (Place::NearTransaction, Select | Values) => true,
             (Place::NearTransaction, _) => kind.controls_transaction(),
             (Place::Outside(leader), Select | Values) => leader.is_none_or(Session::leaves_reads),
@@ -193,6 +195,10 @@ impl Session {
         }
 
         self.transaction = Transaction::begun(transaction.begin.clone());
+        if self.capabilities.locks_rows() && sql::is_begin_read_committed(&transaction.begin) {
+            let lock = Some(WriteLock::ForEachWrite);
+            self.transaction.take_report(TransactionStatus::Open, lock);
+        }
         if let Some(succession) = &mut self.succession {
             succession.successor.near_transaction = Some(transaction);
         }

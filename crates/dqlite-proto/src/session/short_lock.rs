@@ -1,7 +1,7 @@
 //! Lets a BEGIN or a SAVEPOINT travel with the statement after it. PURE.
 //!
-//! Each round trip that is saved would have been made under the write lock. The statement must not
-//! take effect if the one before it fails, so only our nodes allow this.
+//! Each round trip that is saved would have been made under a lock. The statement must not take
+//! effect if the one before it fails, so only our nodes allow this.
 
 use std::sync::Arc;
 
@@ -34,9 +34,10 @@ impl Session {
     ///
     /// A failure of the savepoint ends the session, which rolls back the statement after it.
     pub fn delay_savepoint(&mut self, sql: &str) -> bool {
+        let lock = self.transaction.write_lock();
         let is_possible = self.can_send_ahead()
             && self.delayed_savepoint.is_none()
-            && self.transaction.write_lock() == WriteLock::Held
+            && matches!(lock, WriteLock::Held | WriteLock::ForEachWrite)
             && !self.transaction.is_doubtful()
             && matches!(Class::of(sql), Class::Savepoint(_));
         if is_possible {

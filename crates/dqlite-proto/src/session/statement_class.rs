@@ -27,7 +27,7 @@ pub(super) enum Class {
     Setting(Box<Setting>),
     /// A BEGIN that takes no lock, with its text.
     Begin(Box<str>),
-    /// A BEGIN that takes the write lock.
+    /// A BEGIN that takes the write lock, or does so on a leader without row locks.
     Lock,
     Commit,
     Rollback,

@@ -5,6 +5,7 @@
 
 mod begin;
 pub mod locking;
+mod one_writer;
 mod parameters;
 mod pragmas;
 mod token;
@@ -18,6 +19,8 @@ pub use begin::{
     BEGIN_CONCURRENT, BEGIN_READ_COMMITTED, BEGIN_YIELDING, TAKE_WRITE_LOCK, is_begin_concurrent,
     is_begin_read_committed, is_begin_yielding,
 };
+pub use one_writer::calls_lock_function;
+pub(crate) use one_writer::without_lock_functions;
 pub use parameters::{MixedParameters, Parameters, PositionalValues, ordinal};
 pub use pragmas::{PragmaEffect, pragma_substitute};
 pub use token::{Token, TokenKind, Tokens};

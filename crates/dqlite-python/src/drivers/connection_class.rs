@@ -64,6 +64,18 @@ impl Connection {
         self.state().transaction().write_lock() == WriteLock::Held
     }
 
+    #[getter]
+    fn locks_rows(&self) -> bool {
+        self.state().transaction().write_lock() == WriteLock::ForEachWrite
+    }
+
+    fn needs_whole_lock(&self, sql: &Bound<'_, PyString>) -> PyResult<bool> {
+        let statement = Statement::parse(sql.py(), statement::text(sql)?)?;
+        let mut state = self.state();
+        let session = state.link().map(|link| link.session());
+        Ok(session.is_some_and(|it| it.needs_whole_lock(statement.kind, &statement.sql)))
+    }
+
     fn needs_write_lock(&self, sql: &Bound<'_, PyString>) -> PyResult<bool> {
         let statement = Statement::parse(sql.py(), statement::text(sql)?)?;
         let mut state = self.state();

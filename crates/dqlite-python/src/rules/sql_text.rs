@@ -16,8 +16,14 @@ pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(begins_transaction, module)?)?;
     module.add_function(wrap_pyfunction!(proves_open, module)?)?;
     module.add("BEGIN_CONCURRENT", sql::BEGIN_CONCURRENT)?;
+    module.add("BEGIN_READ_COMMITTED", sql::BEGIN_READ_COMMITTED)?;
     module.add("BEGIN_YIELDING", sql::BEGIN_YIELDING)?;
     module.add("TAKE_WRITE_LOCK", sql::TAKE_WRITE_LOCK)?;
+    module.add("LOCK", sql::locking::LOCK)?;
+    module.add("LOCK_NOWAIT", sql::locking::LOCK_NOWAIT)?;
+    module.add("IS_LOCKED", sql::locking::IS_LOCKED)?;
+    module.add_function(wrap_pyfunction!(calls_lock_function, module)?)?;
+    module.add_function(wrap_pyfunction!(spaced_tokens, module)?)?;
     module.add_function(wrap_pyfunction!(is_complete, module)?)?;
     module.add_function(wrap_pyfunction!(needs_fence, module)?)?;
     module.add_function(wrap_pyfunction!(parameters, module)?)?;
@@ -82,6 +88,24 @@ fn tokens(sql: &Bound<'_, PyString>, limit: Option<usize>) -> Vec<String> {
         .take(limit.unwrap_or(usize::MAX))
         .map(|token| String::from_utf8_lossy(token.text).into_owned())
         .collect()
+}
+
+/// Returns all tokens and comments, each with the blanks before it.
+#[pyfunction]
+fn spaced_tokens(sql: &Bound<'_, PyString>) -> PyResult<Vec<String>> {
+    let text = statement::text(sql)?;
+    let (mut spaced, mut start) = (Vec::new(), 0);
+    for token in Tokens::new(text.as_bytes()) {
+        spaced.extend(text.get(start..token.end()).map(str::to_owned));
+        start = token.end();
+    }
+    Ok(spaced)
+}
+
+/// Returns true if the text calls a function of row locks.
+#[pyfunction]
+fn calls_lock_function(sql: &Bound<'_, PyString>) -> bool {
+    sql::calls_lock_function(&sql.to_string_lossy())
 }
 
 /// Returns the text from its first token that is no comment.

@@ -22,7 +22,7 @@ from dqlite._core.coordination import tables
 from dqlite._core.coordination.companions import TRANSIENT, Companions
 from dqlite._core.coordination.lease import LeaseCore
 from dqlite._core.executor import RUN, Executor, Fate
-from dqlite._core.transaction_control import is_transactional_write
+from dqlite._core.transaction_control import TAKE_WRITE_LOCK, is_transactional_write
 from dqlite._sql.text import words
 
 LEASE_NAME: Final = _native.MIGRATION_LEASE
@@ -32,7 +32,7 @@ WAIT_TIMEOUT_S: Final = _native.MIGRATION_WAIT_TIMEOUT
 ON_LEADER: Final = ReadLevel("leader", None, leader_fallback=False)
 """The level of a run's reads. A follower may lack the records of the run before it."""
 
-_TAKE_WRITE_LOCK: Final = "DELETE FROM _dqlite_leases WHERE 0"
+_EMPTY_WRITE: Final = "DELETE FROM _dqlite_leases WHERE 0"
 _LOCK_HOLDER: Final = "the transaction that has the write lock"
 
 Wait = Callable[[Coroutine[Any, Any, Any]], Any]
@@ -167,7 +167,9 @@ async def wait_for_write_lock(core: Executor, say: Say) -> None:
     while True:
         try:
             with suppress(exceptions.ReadOnlyError):
-                await tables.run((core, None), _native.LEASE_SCHEMA, _TAKE_WRITE_LOCK, ())
+                if core.locks_rows:
+                    await core.perform(RUN, TAKE_WRITE_LOCK, ())
+                await tables.run((core, None), _native.LEASE_SCHEMA, _EMPTY_WRITE, ())
         except exceptions.BusyError as error:
             # After a conflict with what the transaction has read, waiting does not help.
             if error.sqlite_errorname != "SQLITE_BUSY" or core.broken:

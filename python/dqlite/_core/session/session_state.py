@@ -187,6 +187,17 @@ class SessionState(ABC):
         return session is not None and not session.closed and session.holds_write_lock
 
     @property
+    def locks_rows(self) -> bool:
+        """Whether the open transaction locks rows, and does not hold the write lock."""
+        session = self.session
+        return session is not None and not session.closed and session.locks_rows
+
+    @property
+    def holds_locks(self) -> bool:
+        """Whether a transaction that wants to keep the write lock may wait for the open one."""
+        return self.holds_write_lock or self.locks_rows
+
+    @property
     def has_temporary_objects(self) -> bool:
         """Whether a new session would lack temporary objects or attached databases."""
         return self.session is not None and self.session.has_temporary_objects

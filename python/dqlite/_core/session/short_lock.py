@@ -1,7 +1,7 @@
-"""Saves round trips under the write lock, at READ COMMITTED.
+"""Saves round trips under locks, at READ COMMITTED.
 
-``BEGIN IMMEDIATE`` travels with the first write, and a savepoint with the statement after it. The
-native session keeps what waits to be sent. The caller has the lock of the connection.
+BEGIN travels with the first write, and a savepoint with the statement after it. The native session
+keeps what waits to be sent. The caller has the lock of the connection.
 """
 
 from __future__ import annotations

@@ -20,7 +20,6 @@ from dqlite._core.transaction_control import (
 )
 from dqlite._native import statement_verb
 from dqlite._sql.text import pragma
-from dqlite.django.operations import FOR_UPDATE
 
 
 class DriverConnection(dbapi.Connection):
@@ -33,9 +32,9 @@ class DriverConnection(dbapi.Connection):
         self._core.is_managed = True
         self._core.belongs_to_thread = True
 
-    def begin_at_first_write(self) -> None:
-        """Let queries run alone until a write begins an immediate transaction."""
-        self.isolation_level = "IMMEDIATE"
+    def begin_at_first_write(self, mode: str) -> None:
+        """Let queries run alone until a write or a lock begins a transaction of this mode."""
+        self.isolation_level = mode
         self.autocommit = False
 
     @property
@@ -65,7 +64,7 @@ class _Control(WriteTransactionControl):
             raise copy(self.conflict)
 
         is_before_first_write = not in_transaction and self.autocommit is False
-        if is_before_first_write and (_is_transactional_pragma(sql) or FOR_UPDATE in sql):
+        if is_before_first_write and _is_transactional_pragma(sql):
             return begin_statement("immediate")
         return super().implicit_begin(sql, in_transaction=in_transaction)
 

@@ -107,7 +107,7 @@ class TransactionModes:
     def begin(self) -> None:
         """Begin the transaction of `atomic`."""
         if self._is_read_committed():
-            self._driver.begin_at_first_write()
+            self._begin_at_first_write()
             self.log_unsent("BEGIN")
         elif self._is_default():
             self._begin_by_default(self._run_logged)
@@ -139,7 +139,7 @@ class TransactionModes:
 
         # By the rules of sqlite3, a first `atomic` could conflict, and would commit at its end.
         if not autocommit and self._is_read_committed():
-            self._driver.begin_at_first_write()
+            self._begin_at_first_write()
             return
 
         mode = self._backend.transaction_mode or "IMMEDIATE"
@@ -174,6 +174,11 @@ class TransactionModes:
         with debug_transaction(self._backend, sql):
             pass
 
+    def _begin_at_first_write(self) -> None:
+        # Other writers must not add rows that a data migration would miss.
+        is_migration = self._migrations.is_running
+        self._driver.begin_at_first_write("IMMEDIATE" if is_migration else "READ COMMITTED")
+
     def _begin_by_default(self, run: Callable[[str], None]) -> None:
         # The purpose is used up: a function of `on_commit` may begin another block.
         purpose, self._purpose = self._purpose, None
@@ -199,9 +204,6 @@ class TransactionModes:
             cursor.execute(sql)
 
     def _has_firm_lock(self) -> bool:
-        if self._is_read_committed():
-            return True  # its transactions are immediate
-
         # The node reports no lock that may yield. But a learned lock can be taken away, too.
         core = self._driver._core  # noqa: SLF001 - of this package
         return core.holds_write_lock and not self.is_concurrent()

@@ -15,7 +15,8 @@ from dqlite._core.coordination.migration_lease import ON_LEADER
 from dqlite._core.executor import Executor
 from dqlite._core.session.session_state import confirming
 from dqlite._core.transaction_control import TAKE_WRITE_LOCK, check_read_only_mode
-from dqlite.sqlalchemy import _errors, _migrations, _transactions
+from dqlite._frameworks.locking import Lock
+from dqlite.sqlalchemy import _errors, _locking, _migrations, _transactions
 from dqlite.sqlalchemy._connection import executor_of, fetch
 from dqlite.sqlalchemy._events import read_committed
 from dqlite.sqlalchemy._migrations import foreign_keys
@@ -25,10 +26,24 @@ from dqlite.sqlalchemy._transactions import connection_options
 class DqliteExecutionContext(SQLiteExecutionContext):
     """Prepares the connection for SELECT ... FOR UPDATE and for DROP TABLE."""
 
+    _has_lock_calls = False
+
     def create_cursor(self) -> Any:
         """Return the cursor for this statement."""
         connection_options.restore(self.root_connection)
         return super().create_cursor()
+
+    def pre_exec(self) -> None:
+        """Let a query with FOR UPDATE lock its rows, if the transaction has such locks."""
+        locks = self._locks
+        if not locks:
+            return
+
+        if self._core.locks_rows or _transactions.locks_rows(self._driver):
+            self.statement = _locking.with_locks(self.statement, locks)
+            self._has_lock_calls = True
+        else:
+            self.statement = _locking.without_marks(self.statement, locks)
 
     def create_default_cursor(self) -> Any:
         """Return a cursor of the connection that answers this statement."""
@@ -42,7 +57,7 @@ class DqliteExecutionContext(SQLiteExecutionContext):
             return own
         if _transactions.begins_at_read(self._driver):
             return own
-        if getattr(self.compiled, "is_for_update", False):
+        if self._locks:
             return own
 
         found = connection_for(self._driver, level, self.unicode_statement or "")
@@ -57,8 +72,8 @@ class DqliteExecutionContext(SQLiteExecutionContext):
 
     def _prepare_connection(self) -> None:
         read_committed.note_statement(self._driver)
-        if getattr(self.compiled, "is_for_update", False):
-            self._take_write_lock()
+        if self._locks:
+            self._prepare_locks()
         elif _native.statement_verb(self.statement or "") == "drop":
             foreign_keys.check_drop(self.root_connection, self.statement or "")
 
@@ -89,9 +104,15 @@ class DqliteExecutionContext(SQLiteExecutionContext):
             level = level._replace(max_staleness=options["dqlite_max_staleness"])
         return level
 
-    def _take_write_lock(self) -> None:
+    def _prepare_locks(self) -> None:
         _migrations.commit_delayed(self.root_connection)
 
+        # The driver sends the BEGIN together with the query. But a program can send its own.
+        may_lock_rows = self._core.locks_rows or not self._driver.in_transaction
+        if not (self._has_lock_calls and may_lock_rows):
+            self._take_write_lock()
+
+    def _take_write_lock(self) -> None:
         driver = self._driver
         if not driver.in_transaction:
             if _transactions.begins_at_write(driver):
@@ -101,6 +122,10 @@ class DqliteExecutionContext(SQLiteExecutionContext):
             fetch(driver, TAKE_WRITE_LOCK)  # also with a learned lock, which can be taken away
         elif not self._core.holds_write_lock and driver.session_mode != "read_only":
             fetch(driver, TAKE_WRITE_LOCK)
+
+    @property
+    def _locks(self) -> tuple[Lock, ...]:
+        return getattr(self.compiled, "locks", ())
 
     @memoized_property
     def _driver(self) -> Any:

@@ -152,7 +152,7 @@ class EngineControl(TransactionControl):
         verb = _native.statement_verb(sql)
         is_nested_write = bool(self.early_savepoints) and is_transactional_write(sql)
         if begin is not None or verb == "savepoint" or is_nested_write:
-            return begin_statement("immediate")
+            return begin_statement("read_committed")
         return None
 
     def begins_before(self, sql: str) -> bool:
@@ -181,6 +181,15 @@ def begins_at_write(connection: Any) -> bool:
     if connection.autocommit is True:
         return False
     return connection.isolation_level is not None or begins_at_read(connection)
+
+
+def locks_rows(driver: Any) -> bool:
+    """Return whether the connection's settings give its transactions the locks of rows."""
+    control = control_of(driver)
+    if control is None or control.session_mode == "read_only":
+        return False
+    begin = control.begin_before("update", writes=True)
+    return control.is_read_committed or begin == _native.BEGIN_READ_COMMITTED
 
 
 def without_write_lock(driver: Any) -> AbstractContextManager[None]:

@@ -94,7 +94,7 @@ def race(request: Callable[[], Any]) -> list[Any]:
 
 
 def is_locked() -> bool:
-    """Return whether the write lock is taken."""
+    """Return whether the write lock is taken, or the lock of a row."""
     with dqlite.connect(f"dqlite://{HOST}/{NAME}", busy_timeout=0) as other:
         try:
             other.execute("BEGIN IMMEDIATE")

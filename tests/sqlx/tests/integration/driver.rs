@@ -172,6 +172,19 @@ async fn concurrent_transactions_write_at_once_and_report_a_conflict() {
 }
 
 #[tokio::test]
+async fn read_committed_transactions_write_at_once_and_see_commits() {
+    let (_node, pool) = start().await;
+    let begin = || pool.begin_with(sqlx_dqlite::BEGIN_READ_COMMITTED);
+    let (mut first, mut second) = (begin().await.unwrap(), begin().await.unwrap());
+    insert(&mut *first, "a").await.unwrap();
+    insert(&mut *second, "b").await.unwrap();
+    second.commit().await.unwrap();
+    assert_eq!(names(&mut *first).await, ["a", "b"]);
+    first.rollback().await.unwrap();
+    assert_eq!(names(&pool).await, ["b"]);
+}
+
+#[tokio::test]
 async fn conflict_is_reported_at_each_use_of_a_statement_that_cannot_be_prepared() {
     let (node, pool) = start().await;
     let visit = || query("INSERT INTO visits VALUES (?)").bind("Ada");

@@ -10,6 +10,7 @@ mod functions;
 mod interrupt;
 mod killed_transactions;
 mod queries;
+mod read_committed_calls;
 mod server;
 mod transaction_reports;
 mod values;

@@ -163,6 +163,13 @@ impl Connection {
             Transaction::begin(self.handle(), dqlite_proto::sql::BEGIN_CONCURRENT).await
         }
 
+        /// Begins a transaction that locks only the rows that it writes. Each statement sees the
+        /// newest commits. A deadlock rolls it back with `BUSY_SNAPSHOT`. On upstream nodes and
+        /// those of version 0.4.0, the transaction holds the write lock from the start.
+        pub async fn read_committed_transaction(&mut self) -> Result<Transaction<'_>> {
+            Transaction::begin(self.handle(), dqlite_proto::sql::BEGIN_READ_COMMITTED).await
+        }
+
         /// Returns how old the answer to the next read may be: writes that were committed earlier
         /// are in it. `None` if the node does not know it, because it has lost the leader.
         pub async fn staleness(&mut self) -> Result<Option<Duration>> {

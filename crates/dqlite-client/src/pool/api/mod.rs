@@ -113,6 +113,12 @@ impl Pool {
             Transaction::begin(self.handle().await?, dqlite_proto::sql::BEGIN_CONCURRENT).await
         }
 
+        /// Like [`Connection::read_committed_transaction`], on any connection.
+        pub async fn begin_read_committed(&self) -> Result<Transaction<'static>> {
+            let begin = dqlite_proto::sql::BEGIN_READ_COMMITTED;
+            Transaction::begin(self.handle().await?, begin).await
+        }
+
         /// Like [`Connection::position`], for all connections of the pool.
         pub async fn position(&self) -> Result<Position> {
             self.acquire().await?.core.position().await
