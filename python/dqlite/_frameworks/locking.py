@@ -23,7 +23,7 @@ from itertools import count
 from typing import Final, Literal, NamedTuple, TypeAlias
 
 from dqlite import _native
-from dqlite._sql.text import folded, unquoted
+from dqlite._sql.text import folded, unquoted, words
 
 Strength: TypeAlias = Literal["update", "no key update", "share", "key share"]
 
@@ -97,6 +97,21 @@ def with_lock(sql: str, mark: str, lock: Lock, comment: str = "") -> str:
     return f"{before}{tokens[start]}{rewrite(query, lock, comment)}{after}"
 
 
+def only_table(sql: str, mark: str) -> Table | None:
+    """Return the table, without its key, if the query before the one `mark` has no other."""
+    tokens = _native.spaced_tokens(sql)
+    marks = [at for at, token in enumerate(tokens) if token.strip() == mark]
+    if len(marks) != 1 or words(sql, 1) != ["select"]:
+        return None
+
+    start = _start_of_query(tokens, marks[0])
+    source = _parsed(_pieces(tokens[start + 1 : marks[0]])).source
+    names = [piece.token for piece in source[1:] if piece.word != "as"]
+    if len(names) not in {1, 2} or not all(map(_NAME.fullmatch, names)):
+        return None
+    return Table(unquoted(names[0]), names[-1], ())
+
+
 def _wrapped(query: _Query, lock: Lock, comment: str) -> str:
     """Return the text after the first SELECT."""
     inner, outer = _labelled(query.columns)
@@ -107,11 +122,11 @@ def _wrapped(query: _Query, lock: Lock, comment: str) -> str:
         inner += map(" {} AS {}".format, _key_of(table), labels)
         calls.append(_call(_function_of(lock), lock, table, labels))
 
-    words = [piece.word for piece in query.rest]
-    if "limit" not in words:
+    rest = [piece.word for piece in query.rest]
+    if "limit" not in rest:
         barrier = " LIMIT -1 OFFSET 0"
     else:
-        barrier = "" if "offset" in words[words.index("limit") :] else " OFFSET 0"
+        barrier = "" if "offset" in rest[rest.index("limit") :] else " OFFSET 0"
 
     where = _where(query, _skipping_terms(lock))
     subquery = f"SELECT{','.join(inner)}{_text(query.source)}{where}{_text(query.rest)}{barrier}"
@@ -215,11 +230,11 @@ def _pieces(tokens: list[str]) -> list[_Piece]:
 
 def _parsed(pieces: list[_Piece]) -> _Query:
     """Split what follows a SELECT into its clauses."""
-    words = [piece.word for piece in pieces]
+    lower = [piece.word for piece in pieces]
 
     def find(wanted: tuple[str, ...], end: int) -> int:
         # `IS DISTINCT FROM` begins no clause.
-        places = (at for at in range(1, end) if words[at] in wanted and words[at - 1] != "distinct")
+        places = (at for at in range(1, end) if lower[at] in wanted and lower[at - 1] != "distinct")
         return next(places, end)
 
     rest = find(_AFTER_WHERE, len(pieces))
@@ -254,9 +269,9 @@ def _has_alias(column: list[_Piece]) -> bool:
 
 def _has_aggregate(column: list[_Piece]) -> bool:
     """Return whether an aggregate function is called outside of a subquery."""
-    words = _native.tokens(_text(column).lower())
+    tokens = words(_text(column))
     depth, subquery_depth = 0, None
-    for word, following in zip(words, [*words[1:], ""], strict=True):
+    for word, following in zip(tokens, [*tokens[1:], ""], strict=True):
         depth += _NESTING.get(word, 0)
         if subquery_depth is not None and depth >= subquery_depth:
             continue

@@ -444,7 +444,10 @@ class CursorWrapper(dbapi.Cursor):
         backend, is_ordinary = self.backend, self._is_ordinary()
 
         if backend is not None and isinstance(query, str) and locking.has_mark(query):
-            backend.take_write_lock()
+            if backend.features.has_select_for_update:
+                query = locking.raw_with_lock(query)
+            if locking.has_mark(query):
+                backend.take_write_lock()
 
         sql, values = _for_driver(query, params)
         if is_ordinary:

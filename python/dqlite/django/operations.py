@@ -12,9 +12,8 @@ from django.conf import settings
 from django.db import DatabaseError, OperationalError
 from django.db.backends.sqlite3 import operations as sqlite
 
-from dqlite.django._sql import temporal, time_zones
+from dqlite.django._sql import locking, temporal, time_zones
 from dqlite.django._sql.expressions import Compiled, named
-from dqlite.django._sql.locking import FOR_UPDATE
 
 __all__ = ["DatabaseOperations"]
 
@@ -27,9 +26,11 @@ class DatabaseOperations(sqlite.DatabaseOperations):
 
     compiler_module = "dqlite.django.compiler"
 
-    def for_update_sql(self, *args: Any, **kwargs: Any) -> str:
-        """Return the same mark for each kind of lock, because SQLite has no such clause."""
-        return FOR_UPDATE
+    def for_update_sql(
+        self, nowait: bool = False, skip_locked: bool = False, of: Any = (), no_key: bool = False
+    ) -> str:
+        """Return a mark, because SQLite has no such clause."""
+        return locking.mark(no_key=bool(no_key), nowait=bool(nowait), skip_locked=bool(skip_locked))
 
     def date_extract_sql(self, lookup_type: str, sql: str, params: Any) -> Any:
         """Return a part of a date."""

@@ -54,9 +54,6 @@ SKIPS_AT_READ_COMMITTED: Final[dict[str, set[str]]] = {
         f"{_SQLITE}.tests.TestTransactionMode.test_invalid_transaction_mode",
         f"{_SQLITE}.tests.TestTransactionMode.test_valid_transaction_modes",
     },
-    "The test expects a lock for raw SQL outside a transaction.": {
-        f"{_LOCKS}.test_raw_lock_not_available",
-    },
     "The test looks for the clause FOR UPDATE; here it is a comment.": {
         f"{_LOCKS}.test_for_update_after_from",
     },

@@ -168,7 +168,7 @@ def test_read_committed_has_no_conflict_and_obeys_locks_and_rollbacks(check: Che
         *("lock_in_subquery", "reported_locks", "rollback_undoes_each_first_write"),
         *("lost_race_of_an_insert", "manual_transaction", "each_block_runs_once"),
         *("queries_are_logged_as_on_postgresql", "settings_are_checked"),
-        "job_is_not_completed_inside_a_block",
+        *("job_is_not_completed_inside_a_block", "update_or_create_locks_an_existing_row"),
         program=AT_FIRST_WRITE,
         **READ_COMMITTED,
     )
@@ -176,7 +176,7 @@ def test_read_committed_has_no_conflict_and_obeys_locks_and_rollbacks(check: Che
 
 def test_read_committed_begins_at_the_first_write_and_keeps_errors(check: Check) -> None:
     check(
-        *("lock_at_first_write", "lock_without_autocommit", "update_or_create", "savepoints"),
+        *("lock_at_first_write", "lock_without_autocommit", "savepoints"),
         *("foreign_keys", "caught_error_is_raised_at_the_end", "caught_error_is_raised_by_commit"),
         **READ_COMMITTED,
     )

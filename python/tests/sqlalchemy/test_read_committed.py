@@ -135,7 +135,7 @@ def test_rollback_undoes_what_sqlite3_commits_at_once(engines, rival, statements
     with engines(IN_URL).connect() as connection:
         for sql in statements:
             connection.exec_driver_sql(sql)
-            assert rival.is_locked_out()
+            assert rival.is_locked_out() == (sql != "SAVEPOINT own")
     assert rival.read() == 0
 
 

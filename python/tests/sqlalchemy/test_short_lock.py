@@ -78,15 +78,15 @@ async def test_begin_and_savepoint_have_no_round_trip_in_asyncio(engine_url, rel
     assert stored(rival) == [1]
 
 
-def test_write_does_not_run_if_its_begin_fails(connect, rival):
+def test_transaction_goes_on_without_a_first_write_that_has_timed_out(connect, rival):
     connection = connect(busy_timeout=0.05)
     rival.execute("BEGIN IMMEDIATE")
     with pytest.raises(exc.OperationalError) as caught:
         connection.execute(INSERT, {"a": 1})
     rival.execute("COMMIT")
 
-    assert (type(caught.value.orig), caught.value.orig.retry) == (dqlite.BusyError, "here")
-    assert not connection.connection.driver_connection.in_transaction
+    assert (type(caught.value.orig), caught.value.orig.retry) == (dqlite.BusyError, "transaction")
+    assert connection.connection.driver_connection.in_transaction
 
     connection.execute(INSERT, {"a": 2})
     assert stored(rival) == []
@@ -171,11 +171,11 @@ def test_failed_first_write_keeps_its_transaction(connect, rival):
     with pytest.raises(exc.IntegrityError):
         connection.execute(INSERT, {"a": 1})
 
-    with pytest.raises(dqlite.BusyError):
-        rival.execute("INSERT INTO t VALUES (3)")
+    assert connection.connection.driver_connection.in_transaction
+    rival.execute("INSERT INTO t VALUES (3)")
     connection.execute(INSERT, {"a": 2})
     connection.rollback()
-    assert stored(rival) == [1]
+    assert stored(rival) == [1, 3]
 
 
 @pytest.mark.parametrize("arrives", [False, True])

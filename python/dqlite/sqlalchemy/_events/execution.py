@@ -123,7 +123,7 @@ class DqliteExecutionContext(SQLiteExecutionContext):
         elif not self._core.holds_write_lock and driver.session_mode != "read_only":
             fetch(driver, TAKE_WRITE_LOCK)
 
-    @property
+    @memoized_property
     def _locks(self) -> tuple[Lock, ...]:
         return getattr(self.compiled, "locks", ())
 

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import pytest
-from transactions import HOST, NAME, Item, add_one, ask, is_locked, main
+from transactions import HOST, NAME, Item, add_one, ask, is_locked, main, race
 
 # isort: split
 from django.core.exceptions import ImproperlyConfigured
@@ -99,6 +100,13 @@ def lost_race_of_an_insert():
         assert not is_locked()
         add_one(Item.objects.filter(name="rival"))
     assert Item.objects.get(id=0).n == 1
+
+
+def update_or_create_locks_an_existing_row():
+    """As on PostgreSQL, only a unique constraint keeps two calls from creating the same row."""
+    for name, runs in ("first", 1), ("new", 2):
+        results = race(partial(Item.objects.update_or_create, name=name, defaults={"n": 1}))
+        assert len(results) == Item.objects.filter(name=name).count() == runs
 
 
 def manual_transaction():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import uuid
 
 import pytest
@@ -9,6 +10,7 @@ from read_committed import with_options
 from transactions import HOST, NAME, Item, main
 
 # isort: split
+from django.apps import AppConfig, apps
 from django.db import OperationalError, connection, connections, models, transaction
 from django.db.models import Count, Exists, F, OuterRef, Subquery, Window
 from django.db.models.functions import RowNumber
@@ -52,6 +54,8 @@ NAMES = {Shelf: "name", Book: "name", Atlas: "title", Copy: "name"}
 
 
 def create_library():
+    # Only the models of an installed app have reverse relations.
+    apps.set_installed_apps([AppConfig("shop", sys.modules[__name__])])
     with connection.schema_editor() as editor:
         for model in NAMES:
             editor.create_model(model)
@@ -169,7 +173,7 @@ def second_alias_writes():
 
 
 def serializable_work_takes_the_write_lock():
-    """Migrations and `run_atomic` rely on it. Raw SQL names no rows."""
+    """Migrations and `run_atomic` rely on it. So does raw SQL on several tables."""
 
     def has_write_lock():
         return locked().startswith("a b c copy1 copy2 d low")
@@ -182,7 +186,10 @@ def serializable_work_takes_the_write_lock():
     with transaction.atomic():
         Item.objects.update(n=2)
         assert not locked()
-        connection.cursor().execute(f"SELECT * FROM shop_book {connection.ops.for_update_sql()}")
+        cursor, mark = connection.cursor(), connection.ops.for_update_sql()
+        cursor.execute(f"SELECT * FROM shop_book AS b WHERE b.id = %s {mark};", [1])
+        assert locked() == "b"
+        cursor.execute(f"SELECT * FROM shop_book, shop_shelf {mark}")
         assert has_write_lock()
 
 
