@@ -60,7 +60,7 @@ def with_locks(statement: str, locks: tuple[Lock, ...]) -> str:
 def lock_of(compiler: Any, select: Any) -> Lock:
     """Return the lock of the query that is being compiled."""
     options = _private.lock_options(select)
-    sources = _private.current_froms(compiler)
+    sources = _private.current_sources(compiler)
     if options.of:
         sources = {source for one in options.of for source in _surface(one)}
 

@@ -194,7 +194,7 @@ def lock_options(select: Any) -> Any:
     return select._for_update_arg
 
 
-def current_froms(compiler: Any) -> set[Any]:
+def current_sources(compiler: Any) -> set[Any]:
     """Return the joins, tables and subqueries in the FROM of the query that is being compiled."""
     _require(compiler, "stack")
     return set(compiler.stack[-1]["asfrom_froms"])
