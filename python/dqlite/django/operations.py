@@ -12,13 +12,10 @@ from django.conf import settings
 from django.db import DatabaseError, OperationalError
 from django.db.backends.sqlite3 import operations as sqlite
 
-from dqlite.django._sql import temporal, time_zones
+from dqlite.django._sql import locking, temporal, time_zones
 from dqlite.django._sql.expressions import Compiled, named
 
 __all__ = ["DatabaseOperations"]
-
-FOR_UPDATE: Final = "/* FOR UPDATE */"
-"""SQLite has no such clause. A cursor takes the write lock for a statement with this comment."""
 
 _ARGUMENTS: Final = ("\0a", "\0b")
 """Stand for arguments in an expression. SQL cannot contain NUL."""
@@ -29,9 +26,11 @@ class DatabaseOperations(sqlite.DatabaseOperations):
 
     compiler_module = "dqlite.django.compiler"
 
-    def for_update_sql(self, *args: Any, **kwargs: Any) -> str:
-        """Return the same mark for each kind of lock: a database has only its write lock."""
-        return FOR_UPDATE
+    def for_update_sql(
+        self, nowait: bool = False, skip_locked: bool = False, of: Any = (), no_key: bool = False
+    ) -> str:
+        """Return a mark, because SQLite has no such clause."""
+        return locking.mark(no_key=bool(no_key), nowait=bool(nowait), skip_locked=bool(skip_locked))
 
     def date_extract_sql(self, lookup_type: str, sql: str, params: Any) -> Any:
         """Return a part of a date."""
