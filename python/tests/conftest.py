@@ -13,6 +13,7 @@ import signal
 import socket
 import subprocess
 import sys
+import tempfile
 import threading
 import time
 from collections.abc import Callable, Generator, Iterator
@@ -39,6 +40,8 @@ INSTALL_COMMANDS = {
     "xz": "sudo apt-get install xz-utils",
 }
 """For the programs whose package has another name."""
+
+NOBODY = 65534
 
 _EMPTY = re.compile(rb"\x01\0\0\0\x08.{11}", re.DOTALL)
 _WELCOME = re.compile(rb"(\x98\x3a\0\0)..qd", re.DOTALL)
@@ -352,6 +355,38 @@ class Relay:
         return data, self.left > 0
 
 
+class PostgreSQL:
+    """A server that listens only on a Unix socket in its folder."""
+
+    def __init__(self, folder):
+        self._folder = str(folder)
+        self._numbers = itertools.count(1)
+
+    def connect(self, database="postgres"):
+        """Return a connection of psycopg, in autocommit mode."""
+        import psycopg  # noqa: PLC0415 - the tests of other platforms run without it
+
+        return psycopg.connect(host=self._folder, user="postgres", dbname=database, autocommit=True)
+
+    def is_ready(self):
+        import psycopg  # noqa: PLC0415
+
+        try:
+            self.connect().close()
+        except psycopg.OperationalError:
+            return False
+        return True
+
+    def create_database(self, template="template1"):
+        """Return the entry of Django's DATABASES for a new database."""
+        name = f"test{next(self._numbers)}"
+        with self.connect() as conn:
+            conn.execute(f"CREATE DATABASE {name} TEMPLATE {template}")
+
+        engine = "django.db.backends.postgresql"
+        return {"ENGINE": engine, "NAME": name, "HOST": self._folder, "USER": "postgres"}
+
+
 @pytest.fixture(autouse=True)
 def _own_tmp_path(request: pytest.FixtureRequest) -> None:
     """Make it safe that `make test` removes the `tmp_path` of a test that has passed.
@@ -476,6 +511,39 @@ def own_trio(tmp_path: Path) -> Iterator[Cluster]:
     """Three nodes that the test may kill."""
     with Cluster(tmp_path) as cluster:
         yield cluster
+
+
+@pytest.fixture(scope="session")
+def postgresql():
+    """One server for all tests; each creates its own databases. Mark them `needs("postgres")`."""
+    installed = Path(find_program("postgres")).resolve()
+
+    # PostgreSQL refuses to run as root. Another user can enter neither pytest's folders nor, maybe,
+    # the checkout, so the server gets a folder of its own, with a copy of its files.
+    with tempfile.TemporaryDirectory() as name:
+        folder = Path(name)
+        version = installed.parents[1].name
+        for part in f"lib/postgresql/{version}", f"share/postgresql/{version}":
+            unused = shutil.ignore_patterns("bitcode", "man")
+            shutil.copytree(installed.parents[4] / part, folder / part, ignore=unused)
+        programs = folder / f"lib/postgresql/{version}/bin"
+
+        process = {"cwd": folder}
+        if os.geteuid() == 0:
+            os.chown(folder, NOBODY, NOBODY)
+            process |= {"user": NOBODY, "group": NOBODY, "extra_groups": []}
+
+        create = [programs / "initdb", "data", "--username=postgres", "--auth=trust", "--no-sync"]
+        subprocess.run([*create, "--encoding=UTF8", "--locale=C.UTF-8"], check=True, **process)
+
+        serve = [programs / "postgres", "-D", "data", "-k", folder, "--listen_addresses="]
+        with subprocess.Popen([*serve, "--fsync=off", "--jit=off"], **process) as server:
+            try:
+                found = PostgreSQL(folder)
+                wait_until(found.is_ready)
+                yield found
+            finally:
+                server.send_signal(signal.SIGINT)  # ends the open sessions, too
 
 
 @pytest.fixture
