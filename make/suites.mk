@@ -23,6 +23,12 @@ main-suites:
 test-slow: test-tools build-tests build $(EMBEDDED) ## the slow tier of the tests of Rust and Python
 	tools/run-tests --slow
 
+.PHONY: test-row-locks
+RUNS ?= 10000
+test-row-locks: build test-tools ## random transactions with row locks beside PostgreSQL; RUNS= for their number, SEED= for the first seed
+	DQLITE_ROW_LOCK_RUNS=$(RUNS) DQLITE_ROW_LOCK_SEED=$(SEED) $(STAGE) "row locks beside PostgreSQL" \
+	  $(BIN)/pytest --numprocesses 4 -rP python/tests/row_locks/test_beside_postgresql.py -k random
+
 .PHONY: test-released
 test-released: test-tools debug-wheel ## the released commit's tests of its manual and of the drop-in packages, against a wheel of today
 	$(STAGE) "tests of $(RELEASED)" $(BIN)/python tools/test-released $(RELEASED) $(DEBUG_DIST)/*.whl
