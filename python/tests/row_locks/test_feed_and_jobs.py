@@ -161,17 +161,31 @@ def test_guard_of_a_job_takes_the_whole_lock(db, queue):
     holder = db.begin(add(1))
 
     def work():
-        conn.execute(BEGIN)
-        conn.execute(add(2))
         with job.transaction():
             conn.execute(add(1))
+            conn.execute(add(2))
             return db.is_wholly_locked()
 
     waiting = db.start_waiting(work, behind=holder)
     holder.commit()
     assert waiting.result()
-    conn.commit()
     assert (queue.find(number).state, db.values()) == ("done", [12, 21, 30])
+
+
+def test_job_is_completed_with_the_commit_of_its_transaction(db, queue):
+    number = queue.put("work")
+    conn = db.connect()
+    job = conn.queue("mail", ttl=600).get()
+    conn.execute(BEGIN)
+    conn.execute(add(1))
+    job.complete()
+    assert queue.find(number).state == "running"
+
+    # The job may no longer be taken from its worker.
+    cancelled = db.start_waiting(queue.cancel, number, behind=conn)
+    conn.commit()
+    assert not cancelled.result()
+    assert (queue.find(number).state, db.values()) == ("done", [11, 20, 30])
 
 
 def test_guard_of_a_lease_takes_the_whole_lock(db):

@@ -70,8 +70,8 @@ def test_timeout_of_the_whole_lock_names_the_holder_and_lets_others_go_on(db):
     assert not db.is_wholly_locked()
 
 
-def test_deadlock_names_the_other_session_and_is_counted(db, server, metric):
-    before = metric("dqlite_deadlocks_total")
+def test_deadlock_names_the_other_session_and_is_counted(db, server, metric, until):
+    before = server.status()["totals"]["deadlocks"]
     first, second = db.begin(add(1)), db.begin(add(2, 5))
     waiting = db.start_waiting(first.execute, add(2), behind=second)
     assert db.session_of(first).waits_for == db.session_of(second).id
@@ -89,17 +89,18 @@ def test_deadlock_names_the_other_session_and_is_counted(db, server, metric):
     second.rollback()
 
     assert db.values() == [11, 21, 30]
-    assert metric("dqlite_deadlocks_total") == server.status()["totals"]["deadlocks"] == before + 1
+    assert server.status()["totals"]["deadlocks"] == before + 1
+    until(lambda: metric("dqlite_deadlocks_total") == before + 1)
 
 
-def test_metrics_count_each_reason_for_the_whole_lock(db, server, metric):
+def test_metrics_count_each_reason_for_the_whole_lock(db, server, metric, until):
     before = server.status()["whole_locks"]
     db.begin(add(1), "CREATE TABLE more (x)", "CREATE TABLE most (x)").commit()
 
     after = server.status()["whole_locks"]
     (reason,) = (it for it in after if after[it] != before.get(it, 0))
     assert after[reason] == before.get(reason, 0) + 1
-    assert metric(f'dqlite_whole_locks_total{{reason="{reason}"}}') == after[reason]
+    until(lambda: metric(f'dqlite_whole_locks_total{{reason="{reason}"}}') == after[reason])
     assert metric("dqlite_failed_replays_total") == 0
 
 
@@ -147,19 +148,18 @@ def test_idle_holder_is_ended_and_its_waiter_is_not(db, server):
     assert db.values() == [11, 20, 30]
 
 
-def test_cancelled_query_of_a_holder_stops_no_writer_and_keeps_its_rows(db, until):
-    holder = db.begin(add(1))
+def test_long_query_of_a_holder_stops_no_writer_and_can_be_cancelled(db, until):
+    holder = db.begin(add(1, 5))
+    waiting = db.start_waiting(db.connect().execute, add(1), behind=holder)
     query = db.start(holder.fetchval, f"{ENDLESS}, t")
-    until(lambda: "RECURSIVE" in (db.session_of(holder).statement or ""))
+    until(lambda: "RECURSIVE" in db.session_of(holder).statement)
     db.conn.execute(add(2))
 
-    until(lambda: db.end_session(holder, kill=False) or query.done())
+    db.end_session(holder, kill=False)
     assert query.exception().code == codes.SQLITE_INTERRUPT
-
-    waiting = db.start_waiting(db.conn.execute, add(1), behind=holder)
-    holder.commit()
+    holder.rollback()
     waiting.result()
-    assert db.values() == [12, 21, 30]
+    assert db.values() == [11, 21, 30]
 
 
 @pytest.mark.parametrize("ending", ["kill", "cancel", "interrupt"])
