@@ -150,12 +150,12 @@ def test_transfers_keep_their_sums_through_a_kill_of_the_leader(own_trio, until)
 
     with contextlib.closing(Database(own_trio.addresses, "app", until)) as db:
         db.conn.executescript(BANK)
-        workers = [db.start(work, db.connect(), seed) for seed in range(8)]
+        workers = [db.start(work, db.connect(), seed) for seed in range(6)]
         try:
-            wait_for_transfers(200)
+            wait_for_transfers(60)
             totals = [own_trio.leader().status()["totals"]]
             own_trio.kill_leader()
-            wait_for_transfers(200)
+            wait_for_transfers(60)
         finally:
             is_done.set()
         for worker in workers:

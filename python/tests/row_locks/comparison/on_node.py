@@ -15,6 +15,8 @@ from .play import DEADLOCK, LOCKED, VIOLATION
 BEGIN = "BEGIN IMMEDIATE TRANSACTION dqlite_rows"
 HOUR = 3600
 STEP_TIMEOUT_S = 60
+PAUSE_S = 0.05
+"""Saves looks at the sessions, which cost more than statements. No verdict depends on it."""
 
 
 class OnNode:
@@ -71,18 +73,17 @@ class OnNode:
         results = {}
         deadline = time.monotonic() + STEP_TIMEOUT_S
 
-        # The pause saves looks at the sessions. No verdict depends on it.
-        pause = 0.004
-        futures.wait([self._running[client]], pause)
+        futures.wait([self._running[client]], PAUSE_S)
         while True:
             for it in [it for it, future in self._running.items() if future.done()]:
                 results[it] = self._running.pop(it).result()
             if not self._running or self._all_wait():
                 return results
 
-            assert time.monotonic() < deadline, f"{list(self._running)} neither end nor wait"
-            pause = min(2 * pause, 0.1)
-            futures.wait(self._running.values(), pause, futures.FIRST_COMPLETED)
+            assert time.monotonic() < deadline, (
+                f"after {client} {sql.sqlite}, a statement neither ends nor waits: {self._sessions()}"
+            )
+            futures.wait(self._running.values(), PAUSE_S, futures.FIRST_COMPLETED)
 
     def finish(self):
         """Check the database, and return the rows of its tables."""
@@ -131,9 +132,12 @@ class OnNode:
             return False
         return self._waits() == waits
 
-    def _waits(self):
+    def _sessions(self):
         sessions = self._client.sessions(address=self._node.address)
-        own = [it for it in sessions if it.database == self._database]
+        return [it for it in sessions if it.database == self._database]
+
+    def _waits(self):
+        own = self._sessions()
         names = {it.id: it.application for it in own}
         return {it.application: names.get(it.waits_for) for it in own}
 
