@@ -153,15 +153,29 @@ def test_savepoints_outlast_the_change_to_the_whole_lock(db):
     assert db.conn.fetchval("SELECT count(*) FROM sqlite_schema WHERE name = 'more'") == 0
 
 
-def test_holder_that_changes_the_schema_beside_a_waiting_holder_is_the_victim(db):
+def test_change_of_the_schema_ends_the_holders_that_wait_for_its_transaction(db):
     migration, waiter = db.begin(add(1, 5)), db.begin(add(2))
     waiting = db.start_waiting(waiter.execute, add(1), behind=migration)
+    migration.execute("ALTER TABLE t ADD COLUMN w DEFAULT 0")
+    migration.commit()
+
     with pytest.raises(dqlite.BusyError, match="deadlock"):
-        migration.execute("ALTER TABLE t ADD COLUMN w")
+        waiting.result()
+    assert db.conn.execute("SELECT v, w FROM t").fetchall() == [(15, 0), (20, 0), (30, 0)]
+
+
+@pytest.mark.parametrize(
+    "sql", ["CREATE TABLE more (x)", "UPDATE t SET v = v WHERE id = 3 RETURNING zeroblob(1200000)"]
+)
+def test_whole_lock_that_touches_no_held_row_spares_a_waiting_holder(db, sql):
+    conn, waiter = db.begin(add(1, 5)), db.begin(add(2))
+    waiting = db.start_waiting(waiter.execute, add(1), behind=conn)
+    conn.execute(sql).fetchall()
+    conn.commit()
 
     waiting.result()
     waiter.commit()
-    assert db.conn.execute("SELECT * FROM t").fetchall() == [(1, 11), (2, 21), (3, 30)]
+    assert db.values() == [16, 21, 30]
 
 
 @pytest.mark.parametrize("is_in_transaction", [True, False])
