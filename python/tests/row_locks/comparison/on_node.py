@@ -81,7 +81,7 @@ class OnNode:
                 return results
 
             assert time.monotonic() < deadline, (
-                f"after {client} {sql.sqlite}, a statement neither ends nor waits: {self._sessions()}"
+                f"after {client} {sql.sqlite}, one neither ends nor waits: {self._sessions()}"
             )
             futures.wait(self._running.values(), PAUSE_S, futures.FIRST_COMPLETED)
 
