@@ -140,9 +140,9 @@ pub(super) fn deadlock() -> Failure {
 
 /// The failure of a holder that has waited for the owner of the whole lock.
 pub(super) fn overruled() -> Failure {
-    let message = "database is locked: deadlock: this transaction has waited for another one, which \
-                   has then changed the schema, or rows that cannot be compared with the locks of \
-                   this one; this transaction was rolled back, so run it again";
+    let message = "database is locked: deadlock: this transaction has waited for another one, \
+                   which has then changed the schema, or rows that cannot be compared with the \
+                   locks of this one; this transaction was rolled back, so run it again";
     failure(Code::BUSY_SNAPSHOT, message)
 }
 

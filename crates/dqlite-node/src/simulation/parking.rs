@@ -11,12 +11,11 @@
 
 use std::time::Instant;
 
-use dqlite_store::rusqlite::Result;
+use dqlite_store::rusqlite::{OptionalExtension as _, Result};
 use dqlite_store::{Connection, LockMark, LockMode, RowLock, Turn};
 
-use super::clients::APPEND;
+use super::clients::{APPEND, LAST_ROW, as_row};
 use super::history::Row;
-use super::yielding::last_row;
 
 pub(super) struct Parked {
     pub(super) connection: Connection,
@@ -68,6 +67,11 @@ impl Parked {
         connection.row_locks()?.release_after(LockMark::default());
         Some(self)
     }
+}
+
+pub(super) fn last_row(connection: &Connection) -> Result<Option<Row>> {
+    let sqlite = connection.sqlite();
+    sqlite.query_row(LAST_ROW, [], as_row).optional()
 }
 
 fn begin_again(connection: &Connection) -> Result<()> {

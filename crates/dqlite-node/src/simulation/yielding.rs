@@ -13,12 +13,12 @@
 
 use std::time::Duration;
 
-use dqlite_store::rusqlite::{self, ErrorCode, OptionalExtension as _};
+use dqlite_store::rusqlite::{self, ErrorCode};
 use dqlite_store::{Access, Connection, PendingCommit};
 
-use super::clients::{APPEND, CREATE, LAST_ROW, all_rows, as_row, open};
+use super::clients::{APPEND, CREATE, all_rows, open};
 use super::history::{History, Row};
-use super::parking::Parked;
+use super::parking::{Parked, last_row};
 use super::scenario::{SERVERS, Versions, pick};
 use super::{Event, Phase, Step, World};
 
@@ -278,13 +278,6 @@ impl Transaction {
         self.read = row;
         Ok(())
     }
-}
-
-pub(super) fn last_row(connection: &Connection) -> rusqlite::Result<Option<Row>> {
-    connection
-        .sqlite()
-        .query_row(LAST_ROW, [], as_row)
-        .optional()
 }
 
 fn is_outdated(error: &rusqlite::Error) -> bool {

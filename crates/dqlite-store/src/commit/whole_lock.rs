@@ -1,8 +1,8 @@
-//! The two ways to get the write lock beside transactions that have [locked rows](super::row_locks).
+//! The two ways to get the write lock beside transactions with [row locks](super::row_locks).
 //!
 //! Such a transaction needs the write lock for each write, and for its commit. So nobody may simply
-//! keep the write lock between requests: its owner might need a locked row next, whose holder could then
-//! never end.
+//! keep the write lock between requests. Its owner might need a locked row next, whose holder could
+//! then never end.
 //!
 //! * The *whole lock* is the write lock at a time when no other holder of rows can go on. Its owner
 //!   may keep it. This is the default, so a caller that knows nothing of rows is safe.

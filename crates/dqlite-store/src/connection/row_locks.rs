@@ -108,8 +108,8 @@ impl Drop for RowLocks {
     }
 }
 
-// Each wait fails with `Error::Busy`. The view reports any other reason at the end of the statement.
-// `since` is the start of that statement, because `busy_timeout` bounds all its waits together.
+// Each wait fails with `Error::Busy`. The view reports any other reason at the end of the
+// statement. `since` is the start of that statement: `busy_timeout` bounds all its waits together.
 impl Connection {
     /// `None` if the connection only reads.
     pub const fn row_locks(&self) -> Option<&Arc<RowLocks>> {

@@ -346,8 +346,10 @@ impl Executor<'_> {
         match &*self.transaction.borrow() {
             Transaction::Concurrent(concurrent) => concurrent.phase == Phase::Reading,
             Transaction::Deferred(_) | Transaction::Unrepeatable { .. } => true,
-            Transaction::Idle | Transaction::Aborted(_) => false,
-            Transaction::Parking(_) | Transaction::Locked => false,
+            Transaction::Idle
+            | Transaction::Parking(_)
+            | Transaction::Locked
+            | Transaction::Aborted(_) => false,
         }
     }
 

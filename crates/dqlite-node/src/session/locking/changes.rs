@@ -20,7 +20,9 @@ use dqlite_store::{ChangedRow, LockMode, Preupdate, RowImage, RowLock, StoredVal
 use super::names;
 use super::queries::Queries;
 use super::table::{Column, ForeignKey, KeySource, Rowid, Table, UniqueKey};
-use super::watcher::LOCK_BYTES;
+
+/// What a lock takes in the table of locks.
+pub(super) const LOCK_BYTES: usize = 128;
 
 pub(in crate::session) struct Change {
     table: Arc<Table>,
@@ -316,7 +318,8 @@ pub(in crate::session) fn are_plain(changes: &[Change]) -> bool {
     }
 
     // An immediate key is checked at the end of a statement. So `INSERT` can add a child before its
-    // parent, `REPLACE` can delete a parent and insert it again, and an upsert can mend its own orphan.
+    // parent, `REPLACE` can delete a parent and insert it again, and an upsert can mend an orphan
+    // of its own.
     let binds_own_rows = |key: &ForeignKey| {
         key.parent.table == *table.name() && (!key.is_deferred || key.has_action)
     };

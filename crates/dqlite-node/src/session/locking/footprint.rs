@@ -28,12 +28,20 @@ pub(in crate::session) struct Footprint {
     pub(in crate::session) may_ignore: bool,
     /// Why a log cannot repeat its writes.
     pub(in crate::session) unloggable: Option<WholeLockReason>,
-    /// True if it writes a table whose changes cannot even be compared with the locks of others.
-    pub(in crate::session) is_opaque: bool,
-    /// True if it writes a virtual table. Nobody locks the rows in which that keeps its data.
-    pub(super) writes_virtual_table: bool,
+    pub(super) unseen: Unseen,
     /// True if it writes the tables of leases or jobs, whose statements rely on one writer.
     pub(in crate::session) coordinates: bool,
+}
+
+/// What a statement writes beside [`Footprint::written`].
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Unseen {
+    #[default]
+    Nothing,
+    /// Nobody locks the rows in which a virtual table keeps its data.
+    VirtualTables,
+    /// Tables whose keys cannot be computed or compared.
+    Tables,
 }
 
 /// What a session has learnt about one version of its schema.
@@ -49,6 +57,13 @@ pub(in crate::session) struct Footprints {
 /// other changes makes them anew. As locks, they would stop all writers.
 pub(super) fn is_derived(table: &[u8]) -> bool {
     table.starts_with(b"sqlite_") || table == LOG.as_bytes() || table == SIGNALS.as_bytes()
+}
+
+impl Footprint {
+    /// Returns true if its changes cannot even be compared with the locks of others.
+    pub(in crate::session) fn is_opaque(&self) -> bool {
+        self.unseen == Unseen::Tables
+    }
 }
 
 impl Footprints {
@@ -132,14 +147,14 @@ impl Footprints {
         match &relation.kind {
             Kind::View => {}
             Kind::Virtual => {
-                footprint.writes_virtual_table = true;
+                footprint.unseen = footprint.unseen.max(Unseen::VirtualTables);
                 footprint.unloggable = Some(WholeLockReason::VirtualTable);
             }
             Kind::Table(table) if !names.any(|it| is_of_client(&unquoted(it))) => {
                 footprint.written.push(Arc::clone(table));
             }
             Kind::Table(_) | Kind::Unsupported => {
-                footprint.is_opaque = true;
+                footprint.unseen = Unseen::Tables;
                 footprint.unloggable = Some(WholeLockReason::Table);
             }
         }

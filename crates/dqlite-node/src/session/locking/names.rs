@@ -61,7 +61,7 @@ pub(super) fn of_key<'v>(
             // 1.0 equals 1.
             #[expect(clippy::cast_possible_truncation, reason = "equal hashes do no harm")]
             ValueRef::Real(number) if number.fract() == 0.0 => {
-                ('i', number as i64).hash(&mut hasher)
+                ('i', number as i64).hash(&mut hasher);
             }
             ValueRef::Real(number) => ('r', number.to_bits()).hash(&mut hasher),
             ValueRef::Blob(bytes) => ('b', bytes).hash(&mut hasher),

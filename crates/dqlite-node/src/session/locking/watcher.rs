@@ -11,12 +11,9 @@ use dqlite_store::rusqlite::{Error, Result};
 use dqlite_store::{Connection, Counted, HookUser, LockMode, Preupdate, RowLock, RowLocks};
 use parking_lot::Mutex;
 
-use super::changes::Change;
-use super::footprint::{Footprint, is_derived};
+use super::changes::{Change, LOCK_BYTES};
+use super::footprint::{Footprint, Unseen, is_derived};
 use crate::status::counters::WholeLockReason;
-
-/// What a lock takes in the table of locks.
-pub(super) const LOCK_BYTES: usize = 128;
 
 pub(in crate::session) struct Watcher<'a> {
     connection: &'a Connection,
@@ -141,7 +138,7 @@ impl Effects {
     fn add_change(&mut self, change: &Preupdate<'_>) {
         let mut tables = self.footprint.written.iter();
         let Some(table) = tables.find(|it| it.name().as_bytes() == change.table) else {
-            if !self.footprint.writes_virtual_table {
+            if self.footprint.unseen == Unseen::Nothing {
                 self.gap = Some(WholeLockReason::Table);
             }
             return;
@@ -206,7 +203,7 @@ impl Effects {
     }
 }
 
-/// Without a watch the functions lock nothing: the session has the write lock, and no holder exists.
+/// Without a watch the functions lock nothing: the session has the write lock, and is alone.
 fn add_functions(
     connection: &Connection,
     watch: &Arc<Mutex<Watch>>,

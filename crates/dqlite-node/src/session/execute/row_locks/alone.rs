@@ -96,7 +96,7 @@ impl Executor<'_> {
     ) -> Result<Next, Failure> {
         self.read_schema_of_tip()?;
         let footprint = self.footprint(call.sql)?;
-        if footprint.is_opaque {
+        if footprint.is_opaque() {
             return Ok(Next::WholeLock(WholeLockReason::Table));
         }
 

@@ -28,7 +28,7 @@ use crate::session::transaction::Transaction;
 use crate::session::verbs::{Write, adds_no_rule};
 use crate::status::counters::WholeLockReason;
 
-/// After so many waits for rows, a request takes the whole lock. Its rows may never be free at once.
+/// After so many waits, a request takes the whole lock. Its rows may never be free at once.
 const MAX_ROW_WAITS: usize = 3;
 
 /// How the running request gets the write lock for a transaction.
@@ -150,7 +150,7 @@ impl Executor<'_> {
             return step();
         }
         let footprint = self.footprint(sql)?;
-        if footprint.is_opaque {
+        if footprint.is_opaque() {
             self.resolve(Setback::Unknown(WholeLockReason::Table))?;
             return step();
         }
