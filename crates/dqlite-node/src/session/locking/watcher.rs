@@ -203,7 +203,6 @@ impl Effects {
     }
 }
 
-/// Without a watch the functions lock nothing: the session has the write lock, and is alone.
 fn add_functions(
     connection: &Connection,
     watch: &Arc<Mutex<Watch>>,
@@ -212,29 +211,42 @@ fn add_functions(
     let sqlite = connection.sqlite();
     let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_DIRECTONLY;
 
-    for (name, may_wait) in [(LOCK, true), (LOCK_NOWAIT, false)] {
-        let watch = Arc::clone(watch);
+    for name in [LOCK, LOCK_NOWAIT, IS_LOCKED] {
+        let (watch, locks) = (Arc::clone(watch), Arc::clone(locks));
+        let probe = connection.lock_probe().expect("the connection may write");
+
         sqlite.create_scalar_function(name, -1, flags, move |call| {
-            if let Watch::Collect(effects) = &mut *watch.lock()
-                && let Some(lock) = effects.lock_of(call)?
-            {
+            let Watch::Collect(effects) = &mut *watch.lock() else {
+                // Nothing is collected if no other holder can exist.
+                let is_alone = !locks.are_in_use() || probe.position() == Some(0);
+                return is_alone
+                    .then_some(name != IS_LOCKED)
+                    .ok_or_else(not_recognized);
+            };
+
+            let lock = effects.lock_of(call)?;
+            if name == IS_LOCKED {
+                return Ok(locks
+                    .first_conflict(lock.as_slice(), Counted::All)
+                    .is_some());
+            }
+            if let Some(lock) = lock {
                 effects.add_lock(lock);
-                effects.may_wait &= may_wait;
+                effects.may_wait &= name == LOCK;
             }
             Ok(true)
         })?;
     }
+    Ok(())
+}
 
-    let (watch, locks) = (Arc::clone(watch), Arc::clone(locks));
-    sqlite.create_scalar_function(IS_LOCKED, -1, flags, move |call| {
-        let Watch::Collect(effects) = &mut *watch.lock() else {
-            return Ok(false);
-        };
-        let lock = effects.lock_of(call)?;
-        Ok(locks
-            .first_conflict(lock.as_slice(), Counted::All)
-            .is_some())
-    })
+/// The failure of a call in a statement that the session has taken for a plain query.
+fn not_recognized() -> Error {
+    let text = format!(
+        "this query has locked no row; a locking query must call {LOCK}() or {LOCK_NOWAIT}(), in \
+         lower case"
+    );
+    Error::UserFunctionError(text.into())
 }
 
 /// Also checks the number of arguments.

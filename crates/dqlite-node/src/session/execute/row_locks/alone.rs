@@ -37,13 +37,14 @@ impl Executor<'_> {
     /// Returns true for a statement that need not wait for all holders. In a database without row
     /// locks, each statement keeps its shorter way.
     pub(in crate::session::execute) fn may_run_beside_holders(&self, call: &Call<'_, '_>) -> bool {
-        let locks_rows = || {
-            call.write == Write::Nothing && locking::may_lock_rows(call.sql) && is_select(call.sql)
-        };
-        (self.connection.row_locks()).is_some_and(|it| it.are_in_use())
-            && (call.write.counts_rows() || locks_rows())
-            && !self.is_special_session()
-            && !self.has_special_setting()
+        let are_in_use = (self.connection.row_locks()).is_some_and(|it| it.are_in_use());
+        if call.write.counts_rows() {
+            return are_in_use && !self.is_special_session() && !self.has_special_setting();
+        }
+        are_in_use
+            && call.write == Write::Nothing
+            && locking::may_lock_rows(call.sql)
+            && is_select(call.sql)
     }
 
     pub(in crate::session::execute) fn run_beside_holders(
