@@ -150,6 +150,18 @@ def test_commit_of_a_concurrent_transaction_waits_for_its_row(db, has_read):
         assert (db.values(), db.values("log")) == ([16, 20, 30], ["once"])
 
 
+def test_commit_of_a_concurrent_transaction_can_be_repeated_after_a_timeout(db):
+    holder, concurrent = db.begin(add(1, 5)), db.connect(busy_timeout=0)
+    concurrent.execute("BEGIN CONCURRENT")
+    concurrent.execute(add(1))
+    with pytest.raises(dqlite.BusyError):
+        concurrent.execute("COMMIT")
+
+    holder.commit()
+    concurrent.execute("COMMIT")
+    assert db.values() == [16, 20, 30]
+
+
 def test_early_lock_of_a_concurrent_transaction_waits_for_all_holders(db):
     holder, concurrent = db.begin(add(1)), db.connect()
     concurrent.execute("BEGIN CONCURRENT")

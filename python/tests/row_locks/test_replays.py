@@ -180,3 +180,35 @@ def test_executemany_waits_for_a_row_and_applies_each_set_once(db):
     assert waiting.result().rowcount == 3
     waiter.commit()
     assert db.values() == [11, 26, 31]
+
+
+def test_probe_replays_nothing(db, server):
+    db.begin(add(1))
+    before = server.status()["totals"]["replayed_rows"]
+    conn = db.begin(*(f"INSERT OR IGNORE INTO t VALUES ({row}, 0)" for row in range(2, 7)))
+
+    assert db.values(conn=conn) == [10, 20, 30, 0, 0, 0]
+    assert server.status()["totals"]["replayed_rows"] == before
+
+
+def test_upsert_that_mends_its_own_orphan_is_replayed(db):
+    db.conn.execute("CREATE TABLE child (id INTEGER PRIMARY KEY, v REFERENCES t)")
+    conn = db.begin("INSERT INTO child VALUES (1, 9), (1, 1) ON CONFLICT DO UPDATE SET v = 1")
+    db.force_replay()
+
+    conn.commit()
+    assert db.values("child") == [1]
+
+
+def test_parent_may_have_a_collation_of_the_client(db):
+    conn = db.connect()
+    conn.create_collation("by_length", lambda one, other: len(one) - len(other))
+    conn.executescript("""
+        CREATE TABLE parent (id INTEGER PRIMARY KEY, name TEXT COLLATE by_length UNIQUE);
+        CREATE TABLE child (id INTEGER PRIMARY KEY, v REFERENCES parent (name));
+        INSERT INTO parent VALUES (1, 'a')
+    """)
+
+    with conn.transaction("read_committed"):
+        conn.execute("INSERT INTO child VALUES (1, 'b')")
+    assert db.values("child") == ["b"]

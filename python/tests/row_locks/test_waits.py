@@ -236,3 +236,10 @@ def test_streams_over_http_hold_rows_and_wait_for_them(db, web_addresses):
     db.conn.execute("INSERT INTO t VALUES (4, 40)")
     send(baton, "COMMIT")
     assert db.values() == [12, 26, 31, 40]
+
+
+@pytest.mark.parametrize("function", ["DQLITE_LOCK", "dqlite_is_locked"])
+def test_query_that_would_lock_nothing_is_refused(db, function):
+    conn = db.begin(add(1))
+    with pytest.raises(dqlite.OperationalError, match="has locked no row"):
+        conn.fetch(f"SELECT v FROM t WHERE {function}('update', 't', 'id', id)")
