@@ -43,7 +43,7 @@ fn deadlock_is_retried_and_a_lock_without_a_wait_is_not() {
 
     let mut holder = one.read_committed_transaction().unwrap();
     holder.execute(ADD, (1,)).unwrap();
-    let lock = "SELECT dqlite_lock_nowait('update', 't', 'id', 1)";
+    let lock = "SELECT dqlite_lock_nowait('update', 't', 'id', id) FROM t";
     let error = two.query(lock, ()).unwrap_err();
     assert_eq!(
         (error.code(), error.retry()),
