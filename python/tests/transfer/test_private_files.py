@@ -34,7 +34,7 @@ def sources(tmp_path_factory, server):
         file.executescript("PRAGMA page_size = 512; CREATE TABLE t AS SELECT zeroblob(3000000) v")
     (folder / "rows.csv").write_text("a,b\n" + "1,2\n" * 20_000 + "too,many,values\n")
     with server.connect("cards") as conn:
-        conn.execute("CREATE TABLE t AS SELECT zeroblob(3000000) v")
+        conn.executescript("CREATE TABLE t (v BLOB); INSERT INTO t VALUES (zeroblob(3000000))")
     transfer.backup(f"{server.address}/cards", folder / "cards.lz4", compress=True)
     return folder
 
@@ -76,7 +76,7 @@ def test_databases_of_an_archive_stay_private(addresses, tmp_path, until):
     (address,) = addresses(1)
     archive, folder = tmp_path / "archive", tmp_path / "work"
     with dqlite.Node(address, tmp_path / "node") as node, node.connect("app") as conn:
-        conn.execute("CREATE TABLE t AS SELECT zeroblob(3000000) v")
+        conn.executescript("CREATE TABLE t (v BLOB); INSERT INTO t VALUES (zeroblob(3000000))")
     with dqlite.Node(address, tmp_path / "node", archive=archive) as node:
         until(lambda: node.status()["archived_s"])
 
