@@ -57,7 +57,8 @@ def set_up_django(url: str, mode: str | None, **more: Any) -> None:
     else:
         os.environ["DQLITE_URL"] = url
         name = dict(parse_qsl(urlsplit(url).query))["database"]
-        database = {"ENGINE": "dqlite.django", "NAME": name, "OPTIONS": {"transaction_mode": mode}}
+        option = "isolation_level" if mode == "READ_COMMITTED" else "transaction_mode"
+        database = {"ENGINE": "dqlite.django", "NAME": name, "OPTIONS": {option: mode}}
     settings.configure(
         DATABASES={"default": database | {"CONN_MAX_AGE": None} | more},
         DEFAULT_AUTO_FIELD="django.db.models.BigAutoField",

@@ -9,10 +9,16 @@ from clusters import Nodes
 from measure import OURS, Bench, Sides, digits
 from postgres import POSTGRES, postgres_nodes
 
-from parts.writes import CONCURRENT, ORDERS
+from parts.writes import CONCURRENT, ORDERS, READ_COMMITTED
 
 ROUND_TRIPS_US = {"0.2 ms": 200, "1 ms": 1000}
 HEADLINE = "64 clients, 1 ms"
+MODES: dict[str, tuple[str, list[str]]] = {
+    OURS: ("transaction", []),
+    READ_COMMITTED: ("read-committed", ["--mode", "READ_COMMITTED"]),
+    CONCURRENT: ("concurrent", ["--mode", "CONCURRENT"]),
+}
+"""The work of the Rust clients, and the further arguments of `orm.py`."""
 
 
 def distant(bench: Bench) -> None:
@@ -25,10 +31,9 @@ def distant(bench: Bench) -> None:
         sides: Sides = {}
         for time, microseconds in ROUND_TRIPS_US.items():
             url = ours.distant_url(stack, bench, microseconds)
-            sides[OURS, f"64 clients, {time}"] = partial(bench.rust, "transaction", url, 64)
-            sides[OURS, f"Django, {time}"] = partial(django, url)
-            sides[CONCURRENT, f"64 clients, {time}"] = partial(bench.rust, "concurrent", url, 64)
-            sides[CONCURRENT, f"Django, {time}"] = partial(django, url, "--mode", "CONCURRENT")
+            for name, (work, words) in MODES.items():
+                sides[name, f"64 clients, {time}"] = partial(bench.rust, work, url, 64)
+                sides[name, f"Django, {time}"] = partial(django, url, *words)
             for name, server in servers.items():
                 url = server.distant_url(stack, bench, microseconds)
                 sides[name, f"64 clients, {time}"] = partial(server.orders, 64, url)
@@ -38,3 +43,4 @@ def distant(bench: Bench) -> None:
     rate = digits(taken[CONCURRENT, HEADLINE]["per_second"], " per second")
     bench.headlines["`BEGIN CONCURRENT` transactions from 64 clients, 1 ms away"] = rate
     bench.faster(taken, (CONCURRENT, HEADLINE), POSTGRES, 1.2)
+    bench.faster(taken, (READ_COMMITTED, HEADLINE), POSTGRES, 1.0)

@@ -6,15 +6,15 @@ from contextlib import ExitStack
 from functools import partial
 
 from clusters import Nodes
-from measure import OURS, Bench, Results, Sides, latency, rate
+from measure import OURS, Bench, Results, Sides, Taken, latency, rate
 from postgres import POSTGRES, Postgres, is_installed
 from web_shop import ORDERS
 
-from parts.machines import ROUND_TRIP_US, run, run_beside_follower
+from parts.machines import run, run_beside_follower
 from parts.shop_sql import POSTGRES_DIALECT, SQLITE_DIALECT
 
 ORDER = ["order", "django", "--read-committed"]
-CROSSING = ["--crossing-us", str(ROUND_TRIP_US)]
+ROUND_TRIPS_US = {"1 ms": 1000, "10 ms": 10_000}
 ROUTED = f"{OURS}, routed"
 
 ALONE, MANY, HOT = "order, 1 client", "orders, 18 clients", "hot orders, 18 clients"
@@ -24,38 +24,44 @@ COLUMNS = {ALONE: [], MANY: ["--clients", "18"], HOT: ["--clients", "18", "--hot
 
 def routing(bench: Bench) -> None:
     """orders at READ COMMITTED on a follower's machine, and routed to the leader's"""
+    rows: list[list[str]] = []
+    for distance, round_trip_us in ROUND_TRIPS_US.items():
+        taken = measure(bench, distance, round_trip_us)
+        alone, many, hot = (f"{column}, {distance}" for column in COLUMNS)
+        for name in dict.fromkeys(name for name, _ in taken):
+            cells = [latency(taken[name, alone]), rate(taken[name, many]), rate(taken[name, hot])]
+            rows.append([name, distance, *cells])
+
+        bench.faster(taken, (OURS, many), POSTGRES, 1.1)
+        bench.faster(taken, (OURS, hot), POSTGRES, 1.1)
+        bench.faster(taken, (ROUTED, many), f"{POSTGRES}, routed", 1.0)
+    bench.table("routing", ["READ COMMITTED", "between machines", *COLUMNS], rows)
+
+
+def measure(bench: Bench, distance: str, round_trip_us: int) -> Taken:
+    routed = [*ORDER, "--crossing-us", str(round_trip_us)]
     with ExitStack() as stack:
-        ours = Nodes(stack, bench, bench.executable, delayed=True, delay_us=ROUND_TRIP_US // 2)
+        ours = Nodes(stack, bench, bench.executable, delayed=True, delay_us=round_trip_us // 2)
         ours.execute(list(SQLITE_DIALECT.load(ORDERS)))
         clients = {
             OURS: partial(run_beside_follower, bench, ours, "fresh", *ORDER),
-            ROUTED: partial(run_beside_leader, bench, ours, *ORDER, *CROSSING),
+            ROUTED: partial(run_beside_leader, bench, ours, *routed),
         }
 
         if is_installed(bench):
-            server = Postgres(stack, bench, delayed=True, delay_us=ROUND_TRIP_US // 2)
+            server = Postgres(stack, bench, delayed=True, delay_us=round_trip_us // 2)
             server.execute([*POSTGRES_DIALECT.load(ORDERS), "VACUUM ANALYZE"])
-            distant = server.distant_url(stack, bench, ROUND_TRIP_US)
+            distant = server.distant_url(stack, bench, round_trip_us)
             near = f"postgresql://postgres@/postgres?host=127.0.0.1&port={server.port}"
             clients[POSTGRES] = partial(run, bench, distant, *ORDER)
-            clients[f"{POSTGRES}, routed"] = partial(run, bench, near, *ORDER, *CROSSING)
+            clients[f"{POSTGRES}, routed"] = partial(run, bench, near, *routed)
 
         sides: Sides = {
-            (name, column): partial(client, *words)
+            (name, f"{column}, {distance}"): partial(client, *words)
             for name, client in clients.items()
             for column, words in COLUMNS.items()
         }
-        taken = bench.in_turns(sides, prefix="routing: ")
-
-    rows = [
-        [name, latency(taken[name, ALONE]), rate(taken[name, MANY]), rate(taken[name, HOT])]
-        for name in clients
-    ]
-    bench.table("routing", ["READ COMMITTED", *COLUMNS], rows)
-    bench.shorter(taken, (ROUTED, ALONE), OURS, 0.6)
-    bench.faster(taken, (ROUTED, HOT), POSTGRES, 0.8)
-    bench.faster(taken, (ROUTED, MANY), f"{POSTGRES}, routed", 1.0)
-    bench.faster(taken, (OURS, MANY), POSTGRES, 0.6)
+        return bench.in_turns(sides, prefix="routing: ")
 
 
 def run_beside_leader(bench: Bench, nodes: Nodes, *words: str) -> Results:

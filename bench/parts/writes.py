@@ -29,6 +29,7 @@ SPREAD = "8 writers, 8 databases"
 INTERACTIVE = "BEGIN to COMMIT"
 BATCHED = "one batch"
 CONCURRENT = f"{OURS}, `CONCURRENT`"
+READ_COMMITTED = f"{OURS}, READ COMMITTED"
 
 
 def writers(bench: Bench) -> None:
@@ -81,6 +82,8 @@ def transactions(bench: Bench) -> None:
         deferred = partial(bench.rust, "deferred", ours[OURS].url(), 64)
         sides[f"{OURS}, `DEFERRED`", INTERACTIVE] = deferred
         sides[CONCURRENT, INTERACTIVE] = partial(bench.rust, "concurrent", ours[OURS].url(), 64)
+        with_row_locks = partial(bench.rust, "read-committed", ours[OURS].url(), 64)
+        sides[READ_COMMITTED, INTERACTIVE] = with_row_locks
         for name, server in postgres_nodes(stack, bench, ORDERS).items():
             sides[name, INTERACTIVE] = partial(server.orders, 64)
         echo = echo_server(stack, bench)

@@ -41,6 +41,8 @@ pub(crate) enum Work {
     Deferred,
     /// The same, but only the commit takes the write lock.
     Concurrent,
+    /// The same, but with row locks.
+    ReadCommitted,
     /// Inserts two related rows with one batch.
     Batch,
     /// Inserts 100 rows with one batch.
@@ -114,6 +116,7 @@ impl Work {
                 remote(|it, key| order(it.transaction_with(Behavior::Deferred)?, key))
             }
             Self::Concurrent => remote(|it, key| order(it.concurrent_transaction()?, key)),
+            Self::ReadCommitted => remote(|it, key| order(it.read_committed_transaction()?, key)),
             Self::Batch => remote(batch),
             Self::LongBatch => remote(long_batch),
             Self::Script => {
