@@ -72,7 +72,7 @@ def test_holder_that_outlasts_a_drain_has_no_lock_when_its_node_leads_again(db):
 
     db.client.transfer(leader.id)
     db.conn.execute(add(1))
-    with pytest.raises(dqlite.OperationalError):
+    with pytest.raises(dqlite.OperationalError, match="rolled back, so run it again"):
         holder.commit()
     assert db.values() == [12, 20, 30]
 

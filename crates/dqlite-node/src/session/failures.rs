@@ -33,6 +33,12 @@ pub(crate) fn not_leader() -> Failure {
     failure(Code::NOT_LEADER, "not leader")
 }
 
+pub(super) fn not_leader_in_transaction() -> Failure {
+    let message = "not leader: this transaction was rolled back, so run it again; its node has \
+                   handed the leadership over, as in a deployment, or has lost it";
+    failure(Code::NOT_LEADER, message)
+}
+
 /// Adds the problem of the disk to the loss of leadership that it has probably caused.
 pub(super) fn blame_disk(mut failure: Failure, replica: &Replica) -> Failure {
     if ends_leadership(&failure)

@@ -221,6 +221,7 @@ impl<'a> Session<'a> {
             self.executor.begin_request();
         }
 
+        let had_transaction = self.executor.transaction_status() != TransactionStatus::Idle;
         let mut result = self.dispatch_keeping_inputs(request);
         // The first read after an installed snapshot fails before its first row. Only a local
         // session outlives a snapshot, and its requests have no effects.
@@ -243,7 +244,11 @@ impl<'a> Session<'a> {
         } else {
             failure
         };
-        let failure = failures::blame_disk(self.name_lock_holder(failure), self.executor.replica);
+        let mut failure = self.name_lock_holder(failure);
+        if had_transaction && failure == failures::not_leader() {
+            failure = failures::not_leader_in_transaction();
+        }
+        let failure = failures::blame_disk(failure, self.executor.replica);
 
         // The counters of a lost session may be those of a write that never commits.
         if is_over {
