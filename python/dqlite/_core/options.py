@@ -97,6 +97,8 @@ class Options(NamedTuple):
     max_frame_bytes: int = BYTES_MAX
     has_default_timeout: bool = False
     """Whether the user has not chosen `timeout`. Migrations then have none."""
+    has_default_wait: bool = False
+    """Whether a framework, and not its user, has chosen `busy_timeout`."""
 
     def at_level(self, level: ReadLevel) -> Options:
         """Return these options with another consistency level."""
@@ -111,6 +113,14 @@ class Options(NamedTuple):
     def without_busy_retries(self) -> Options:
         """Return options with which a statement waits only in the node's queue."""
         return self._replace(busy_timeout=0.0, sends_busy_timeout=False)
+
+    def with_default_wait(self, seconds: float) -> Options:
+        """Return options with this wait for locks, unless the user has chosen a limit."""
+        if not (self.has_default_wait and self.has_default_timeout) or self.timeout is None:
+            return self
+        # The wait must end before the call does, so that its error names the holder.
+        timeout = self.timeout - self.busy_timeout + seconds
+        return self._replace(busy_timeout=seconds, timeout=timeout)
 
     def session_settings(self) -> list[str]:
         """Return the statements for each new session. Local sessions refuse all settings."""

@@ -13,9 +13,16 @@ from typing import Final
 READ_COMMITTED: Final = "READ COMMITTED"
 
 BUSY_TIMEOUT_S: Final = 25.0
-"""The default wait for a lock at this level, where nothing retries after a timeout.
+"""The default wait for the write lock, where nothing retries after a timeout.
 
 A holder whose machine is lost keeps the lock for 12 s, and gunicorn ends a request after 30 s.
+"""
+
+ROW_TIMEOUT_S: Final = 600.0
+"""The default wait at this level. Code for PostgreSQL expects that such a wait never fails.
+
+A checkout that has charged a card may need a row of a running import. The node ends a holder that
+is idle for half of this time.
 """
 
 

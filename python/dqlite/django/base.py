@@ -26,6 +26,7 @@ from dqlite._core.options import Options, options
 from dqlite._core.session.session_state import confirming
 from dqlite._core.transaction_control import TransactionControl
 from dqlite._frameworks.embedding import Embedding
+from dqlite._frameworks.read_committed import ROW_TIMEOUT_S
 from dqlite._sql.parameters import converted, is_repeatable
 from dqlite.django import _private, _settings
 from dqlite.django._harmed_tables import HarmedTables
@@ -294,6 +295,9 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
             foreign_keys=self.enforces_foreign_keys,
             **params,
         )
+        if _settings.has_default_row_wait(self.settings_dict):
+            checked = checked._replace(has_default_wait=True).with_default_wait(ROW_TIMEOUT_S)
+
         # A project sets `timeout` for its requests, and a migration may take much longer.
         return checked._replace(has_default_timeout=True) if "timeout" in conn_params else checked
 

@@ -176,7 +176,8 @@ class BaseDialect(SQLiteDialect_pysqlite):
         )
         is_lazy = self._reads_locally()
         options = self.driver_options(cparams)
-        options = {"busy_timeout": _default_wait(options), **options}
+        if "busy_timeout" not in options:
+            options = {**options, "default_wait": _default_wait(options)}
         if self.read_level.consistency == "fresh":
             options = {**options, "consistency": "fresh"}
         return connect(*cargs, control=control, is_lazy=is_lazy, **options)
@@ -528,14 +529,16 @@ def session_options(
     redirect_policy: RedirectPolicy | None = None,
     reconnect: bool = False,
     default_timeout: float | None = None,
+    default_wait: float | None = None,
     **opts: Any,
 ) -> Options:
     """Return the checked options of a connection.
 
     Values are read without conversion; the column types of SQLAlchemy convert them.
-    `default_timeout` applies unless the user has set ``statement_timeout``.
+    `default_timeout` applies unless the user has set ``statement_timeout``. `default_wait` stands
+    for a ``busy_timeout`` that the user has not set.
     """
-    opts = arguments(opts)
+    opts = arguments(opts if default_wait is None else {**opts, "busy_timeout": default_wait})
     address = opts.pop("address", None)
     timeout = opts.pop("statement_timeout", opts.pop("timeout", ...))
 
@@ -550,7 +553,7 @@ def session_options(
         name=opts.pop("name", None),
         redirect_policy=redirect_policy,
         **opts,
-    )
+    )._replace(has_default_wait=default_wait is not None)
 
     if timeout is ... and default_timeout is not None:
         return checked._replace(timeout=default_timeout, has_default_timeout=True)

@@ -14,6 +14,7 @@ from sqlalchemy.util import await_only
 
 import dqlite
 from dqlite.sqlalchemy import driver_connection, run_transaction
+from dqlite.sqlalchemy._connection import session_state
 
 IN_URL = "isolation_level=read_committed"
 LEVEL = {"isolation_level": "Read_Committed"}
@@ -70,7 +71,7 @@ def test_nested_block_sees_commits_and_locks_at_its_write(engines, way, embedded
     for before in 0, 10:  # the second round has a connection from the pool
         with engine.connect() as connection:
             assert connection.get_isolation_level() == "READ COMMITTED"
-            assert wait_of(connection) == 25_000
+            assert wait_of(connection) == 600_000
             with connection.begin_nested():
                 assert connection.scalar(READ) == before
                 rival.add(10)
@@ -92,6 +93,21 @@ def test_level_beside_another_session_mode_is_refused(engines, way):
 def test_named_wait_stays(engines, way):
     with WAYS[way](engines, "busy_timeout=5").connect() as connection:
         assert wait_of(connection) == 5000
+
+
+def test_long_wait_for_rows_ends_with_the_level_of_a_connection(engines):
+    engine = engines()
+    with engine.connect().execution_options(**LEVEL) as connection:
+        assert wait_of(connection) == 600_000
+        assert session_state(connection).timeout > 600
+
+    with engine.connect() as connection:
+        assert wait_of(connection) == 25_000
+        assert session_state(connection).timeout == 60
+
+        connection.exec_driver_sql("PRAGMA busy_timeout = 25000")
+        connection.rollback()
+        assert wait_of(connection.execution_options(**LEVEL)) == 25_000
 
 
 def test_rollback_to_an_early_savepoint_frees_the_lock(engines, rival):

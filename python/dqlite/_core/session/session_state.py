@@ -274,8 +274,16 @@ class SessionState(ABC):
 
     def set_busy_timeout(self, seconds: float) -> None:
         """Change the wait for the write lock. The node is told before the next statement."""
-        self.options = self.options._replace(busy_timeout=seconds, sends_busy_timeout=True)
+        self.options = self.options._replace(
+            busy_timeout=seconds, sends_busy_timeout=True, has_default_wait=False
+        )
         self.has_new_busy_timeout = True
+
+    def set_default_wait(self, seconds: float) -> None:
+        """Change the wait for locks, unless the user has chosen a limit."""
+        former, self.options = self.options, self.options.with_default_wait(seconds)
+        if self.options.busy_timeout != former.busy_timeout:
+            self.has_new_busy_timeout = True
 
     def set_migrating(self, *, migrating: bool) -> None:
         """Suspend the default timeout for a migration, whose time grows with the data."""

@@ -82,6 +82,12 @@ def is_read_committed(settings: Settings) -> bool:
     return read_committed.is_read_committed(settings.get("OPTIONS", {}).get("isolation_level"))
 
 
+def has_default_row_wait(settings: Settings) -> bool:
+    """Return whether the settings have that level, and do not limit its waits."""
+    names_limit = not {"timeout", "busy_timeout"}.isdisjoint(settings["OPTIONS"])
+    return is_read_committed(settings) and not names_limit
+
+
 def _convert_texts(options: dict[str, Any]) -> None:
     """Convert the values of a ``DATABASE_URL``, which its library leaves as text."""
     for name, value in options.items():

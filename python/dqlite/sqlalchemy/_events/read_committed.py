@@ -9,6 +9,7 @@ from typing import Any
 
 from sqlalchemy import exc
 
+from dqlite._frameworks.read_committed import BUSY_TIMEOUT_S, ROW_TIMEOUT_S
 from dqlite.sqlalchemy import _migrations
 from dqlite.sqlalchemy._connection import control_of, executor_of, session_state
 from dqlite.sqlalchemy._transactions import EngineControl, connection_options
@@ -31,6 +32,7 @@ def enter(dialect: Any, driver: Any) -> None:
     control.wants_read_committed = True
     driver.autocommit = dialect.default_autocommit
     executor_of(driver).belongs_to_thread = not dialect.is_async
+    executor_of(driver).set_default_wait(ROW_TIMEOUT_S)
 
 
 def leave(driver: Any) -> None:
@@ -38,6 +40,7 @@ def leave(driver: Any) -> None:
     control = control_of(driver)
     if isinstance(control, EngineControl):
         control.wants_read_committed = False
+        executor_of(driver).set_default_wait(BUSY_TIMEOUT_S)
 
 
 def note_statement(driver: Any) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from functools import partial
 
 import pytest
@@ -177,9 +178,11 @@ def queries_are_logged_as_on_postgresql():
 
 def settings_are_checked():
     """The level has a longer wait, and excludes the other modes."""
-    for given, wait in ({}, 25), ({"timeout": 3}, 3), ({"busy_timeout": 5}, 5):
-        params = with_options(isolation_level="READ_COMMITTED", **given).get_connection_params()
-        assert params["busy_timeout"] == wait
+    for given, wait in ({}, 600), ({"timeout": 3}, 3), ({"busy_timeout": 25}, 25):
+        other = with_options(isolation_level="READ_COMMITTED", **given)
+        with closing(other), other.cursor() as cursor:
+            assert cursor.execute("PRAGMA busy_timeout").fetchone() == (wait * 1000,)
+            assert other.connection._core.timeout > wait
 
     with pytest.raises(ImproperlyConfigured, match="can only be 'read committed'"):
         with_options(isolation_level="serializable").connect()
