@@ -182,7 +182,7 @@ def settings_are_checked():
         other = with_options(isolation_level="READ_COMMITTED", **given)
         with closing(other), other.cursor() as cursor:
             assert cursor.execute("PRAGMA busy_timeout").fetchone() == (wait * 1000,)
-            assert other.connection._core.timeout > wait
+            assert other.connection.timeout > wait
 
     with pytest.raises(ImproperlyConfigured, match="can only be 'read committed'"):
         with_options(isolation_level="serializable").connect()
