@@ -35,7 +35,6 @@ pub fn describe_statement(totals: &StatementInfo) -> Value {
         "lock_wait_s": totals.lock_wait.as_secs_f64(),
         "conflicts": totals.conflicts,
         "early_locks": totals.early_locks,
-        "learned_locks": totals.learned_locks,
     })
 }
 

@@ -128,7 +128,6 @@ pub use crate::sqlite::vfs::extensions::{extension_names, load_extensions};
 #[cfg(target_os = "linux")]
 pub use crate::sqlite::vfs::preupdate::{HookUser, Preupdate, PreupdateHook, RowImage};
 pub use crate::sqlite::view::pending::PendingCommit;
-pub use crate::sqlite::view::preemptible_lock::LockOutcome;
 pub use crate::state::State;
 pub use crate::state::fingerprint::Fingerprint;
 pub use crate::store::{

@@ -31,8 +31,7 @@ first write or ``select_for_update()``, it yields the lock to writers that have 
 
 With ``"CONCURRENT"``, Django's own blocks take the lock at the start, unless they are inside
 another block. So ``get_or_create()``, ``delete()``, ``add()``, sessions and the admin have no
-conflicts. The leader learns locks by the first query of a block. With ``ATOMIC_REQUESTS``,
-that query often loads the session, so all views can wait for the same learned lock.
+conflicts.
 
 The outermost ``atomic()`` raises a caught error that has ended its transaction as
 ``OperationalError``, unless the block has called ``set_rollback(True)``. Django's database cache

@@ -9,7 +9,6 @@ import subprocess
 import sys
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -388,30 +387,6 @@ async def test_task_without_a_rival_has_no_conflict(machine):
             async with pool.acquire() as conn, conn.transaction("concurrent"):
                 await conn.fetch(query)
                 await conn.execute(INSERT)
-
-
-@pytest.mark.parametrize("connections", ["kept", "new"])
-def test_popular_row_has_few_conflicts(machine, connections):
-    machine.writer.execute("insert into t values (1, 0)")
-    options = {"database": machine.database, "consistency": "fresh"}
-    runs = []
-
-    def increment(conn):
-        runs.append(conn.fetchval("select a from t"))
-        time.sleep(0.003)
-        conn.execute("update t set a = a + 1")
-
-    def work(count):
-        with dqlite.connect(machine.hosts, **options) as conn:
-            for _ in range(count):
-                conn.run_transaction(increment, mode="concurrent")
-
-    counts = [25] * 4 if connections == "kept" else [1] * 100
-    with ThreadPoolExecutor(4) as threads:
-        list(threads.map(work, counts))  # the time to learn
-        runs.clear()
-        list(threads.map(work, counts))
-    assert len(runs) <= 120
 
 
 def test_machine_of_the_leader_moves_no_transaction(machine, relay_of, tmp_path):

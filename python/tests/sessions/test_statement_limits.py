@@ -156,10 +156,9 @@ def test_large_inserts_of_idle_sessions_leave_their_memory_to_others(tmp_path, e
     with Cluster(tmp_path, size=1, memory_limit_bytes=96 << 20) as cluster, ExitStack() as stack:
         writer, *pool = (stack.enter_context(dqlite.connect(cluster.url("a"))) for _ in range(25))
         writer.execute("CREATE TABLE t (a, b, c)")
-        for number, conn in enumerate(pool):
-            # Each first statement differs, so the node learns no lock.
+        for conn in pool:
             conn.begin("concurrent")
-            conn.fetchval(f"SELECT count(*) AS c{number} FROM t")
+            conn.fetchval("SELECT count(*) FROM t")
             conn.execute(insert)
             writer.execute("INSERT INTO t (a) VALUES (1)")
             with pytest.raises(dqlite.OperationalError, match="another transaction"):

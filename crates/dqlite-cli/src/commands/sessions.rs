@@ -79,7 +79,6 @@ impl Statements {
                 "lock wait",
                 "conflicts",
                 "early locks",
-                "learned locks",
                 "statement",
             ];
             print_table(
@@ -152,7 +151,7 @@ fn statement_row(it: &StatementInfo) -> Vec<String> {
         &[it.database.clone()][..],
         &counts,
         &times,
-        &[it.conflicts, it.early_locks, it.learned_locks].map(|count| count.to_string()),
+        &[it.conflicts, it.early_locks].map(|count| count.to_string()),
         &[shortened(&it.statement)],
     ]
     .concat()

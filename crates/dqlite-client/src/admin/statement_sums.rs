@@ -17,7 +17,6 @@ pub fn sum_statements(of_all_nodes: Vec<StatementInfo>) -> Vec<StatementInfo> {
             sum.lock_wait = sum.lock_wait.saturating_add(one.lock_wait);
             sum.conflicts = sum.conflicts.saturating_add(one.conflicts);
             sum.early_locks = sum.early_locks.saturating_add(one.early_locks);
-            sum.learned_locks = sum.learned_locks.saturating_add(one.learned_locks);
         };
         let key = (one.database.clone(), one.statement.clone());
         sums.entry(key).and_modify(add).or_insert(one);

@@ -12,19 +12,14 @@ use dqlite_proto::sql::StatementKind;
 use super::{Decider, LostTransaction};
 
 /// The sessions of a connection, as far as they decide about a route.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub enum Sessions<'a> {
     /// The near node has no transaction. This is the session with the leader, if there is one yet.
     Outside(Option<&'a Session>),
     /// The same, and the session with the leader is lost.
     LostLeader,
     /// The near node has a transaction.
-    NearTransaction {
-        /// The session with the near node.
-        near: &'a mut Session,
-        /// The session with the leader, if there is one.
-        leader: Option<&'a Session>,
-    },
+    NearTransaction,
     /// The same, after the loss of that session.
     LostNearTransaction,
 }
@@ -37,12 +32,9 @@ pub(super) struct Routing {
 
 impl<'a> Sessions<'a> {
     /// The sessions of a driver that keeps a [`Session`] after its loss.
-    pub fn of(current: &'a mut Session, parked: Option<&'a Session>) -> Self {
+    pub fn of(current: &'a Session, parked: Option<&'a Session>) -> Self {
         match (current.has_near_transaction(), current.is_lost()) {
-            (true, false) => Self::NearTransaction {
-                near: current,
-                leader: parked,
-            },
+            (true, false) => Self::NearTransaction,
             (true, true) => Self::LostNearTransaction,
             (false, _) if current.is_near() => Self::Outside(parked),
             (false, _) => Self::Outside(Some(current)),
@@ -60,12 +52,7 @@ impl Decider {
             _ if needs_leader || self.has_lost_objects() => Route::Leader,
             Sessions::LostLeader => Route::Leader,
             Sessions::Outside(leader) => Route::of(kind, sql, Place::Outside(leader)),
-            Sessions::NearTransaction { near, leader } => {
-                match Route::of(kind, sql, Place::NearTransaction) {
-                    Route::Near if near.moves_before(kind, sql, leader) => Route::Leader,
-                    route => route,
-                }
-            }
+            Sessions::NearTransaction => Route::of(kind, sql, Place::NearTransaction),
         }
     }
 

@@ -43,7 +43,7 @@ use dqlite_store::{Access, Connection, Inputs, Obstacle, Trial};
 use tokio::runtime::Handle;
 
 use self::consistency::{Consistency, Subject};
-use self::execute::{Executor, ExpectedReply, LearnedLocks, Learning, Output};
+use self::execute::{Executor, ExpectedReply, Output};
 use self::failures::{failure, malformed, not_leader, refused};
 use self::open_tokens::{OpenTokens, SessionTokens};
 use self::statement_log::StatementLog;
@@ -74,7 +74,6 @@ pub(crate) struct SessionSettings {
     in_flight: Option<Arc<InFlight>>,
     busy_timeout: Duration,
     open_tokens: OpenTokens,
-    learned_locks: LearnedLocks,
 }
 
 impl SessionSettings {
@@ -93,7 +92,6 @@ impl SessionSettings {
             in_flight,
             busy_timeout: Duration::from_millis(config.busy_timeout_ms.into()),
             open_tokens: OpenTokens::default(),
-            learned_locks: LearnedLocks::default(),
         }
     }
 
@@ -155,7 +153,6 @@ impl<'a> Session<'a> {
         listed: Listed<'a>,
         holder_detail: HolderDetail,
     ) -> Self {
-        let learning = Learning::new(&settings.learned_locks, listed.database());
         let tokens = SessionTokens::new(&settings.open_tokens, listed.database());
 
         Self {
@@ -165,7 +162,6 @@ impl<'a> Session<'a> {
                 channel,
                 connection,
                 settings.max_reply_bytes,
-                learning,
                 tokens,
                 &settings.channels.counters.row_locks,
             ),

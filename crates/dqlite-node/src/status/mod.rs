@@ -6,7 +6,7 @@ pub(crate) mod credentials;
 pub mod in_flight;
 pub(crate) mod line;
 pub(crate) mod node_state;
-pub(crate) mod normalized_sql;
+mod normalized_sql;
 pub(crate) mod process;
 mod recent_events;
 pub(crate) mod revocations;

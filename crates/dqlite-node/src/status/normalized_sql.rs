@@ -7,7 +7,7 @@ use dqlite_proto::sql::{TokenKind, Tokens};
 const MAX_BYTES: usize = 1000;
 
 /// Replaces each literal and parameter by `?`, and a list of them by `?, ...`. Drops comments.
-pub(crate) fn normalized(sql: &str) -> String {
+pub(super) fn normalized(sql: &str) -> String {
     let (mut text, mut end) = (String::new(), 0);
     for token in Tokens::new(sql.as_bytes()).filter(|it| it.kind != TokenKind::Comment) {
         if token.start > end && !text.is_empty() {

@@ -366,9 +366,6 @@ impl Listed<'_> {
             if statistics.took_lock_early {
                 totals.early_locks.fetch_add(1, Ordering::Relaxed);
             }
-            if statistics.took_learned_lock {
-                totals.learned_locks.fetch_add(1, Ordering::Relaxed);
-            }
             if let Some(changed) = changed {
                 let changed = changed.as_ref().unwrap_or(totals);
                 changed.conflicts.fetch_add(1, Ordering::Relaxed);

@@ -37,7 +37,6 @@ pub(super) struct Totals {
     lock_wait_ns: AtomicU64,
     pub(super) conflicts: AtomicU64,
     pub(super) early_locks: AtomicU64,
-    pub(super) learned_locks: AtomicU64,
     is_forgotten: AtomicBool,
 }
 
@@ -49,8 +48,6 @@ pub(crate) struct RequestStatistics {
     pub(crate) lock_wait: Duration,
     /// True if a concurrent transaction has taken the write lock before its COMMIT.
     pub(crate) took_lock_early: bool,
-    /// True if that was a learned lock.
-    pub(crate) took_learned_lock: bool,
     pub(crate) conflict: Option<Conflict>,
 }
 
@@ -73,12 +70,11 @@ impl StatementTotals {
                 .map(|it| Duration::from_nanos(it.load(Relaxed)));
             [info.conflicts, info.early_locks] =
                 [&totals.conflicts, &totals.early_locks].map(|it| it.load(Relaxed));
-            info.learned_locks = totals.learned_locks.load(Relaxed);
             info
         };
 
         let mut list: Vec<_> = self.0.lock().iter().map(describe).collect();
-        list.retain(|it| it.calls + it.conflicts + it.early_locks + it.learned_locks > 0);
+        list.retain(|it| it.calls + it.conflicts + it.early_locks > 0);
         list.sort_by_key(|it| std::cmp::Reverse(it.time));
         list
     }

@@ -111,10 +111,7 @@ items! {
         conflicts: u64,
         /// How often it has made a concurrent transaction take the write lock before the COMMIT.
         early_locks: u64,
-    } later {
-        /// How often a concurrent transaction that began with it has taken the write lock at once,
-        /// because such transactions often had conflicts.
-        learned_locks: u64,
+        // The next word is reserved. Version 0.4.0 has a count there, which may be missing.
     };
 }
 
@@ -236,18 +233,17 @@ mod tests {
     }
 
     #[test]
-    fn statement_of_an_earlier_node_has_no_learned_locks() {
-        let statement = StatementInfo {
-            early_locks: 3,
-            learned_locks: 2,
-            ..StatementInfo::default()
+    fn later_fields_may_be_missing_and_unknown_ones_are_ignored() {
+        let session = SessionInfo {
+            holds_lock: true,
+            ..SessionInfo::default()
         };
         let mut bytes = Vec::new();
-        statement.put(&mut bytes);
-        let read = |bytes: &[u8]| StatementInfo::read(&mut Reader::new(bytes)).unwrap();
-        assert_eq!(read(&bytes), statement);
+        session.put(&mut bytes);
+        let read = |bytes: &[u8]| SessionInfo::read(&mut Reader::new(bytes)).unwrap();
+        assert_eq!(read(&bytes[..bytes.len() - 2 * size_of::<u64>()]), session);
 
-        let earlier = read(&bytes[..bytes.len() - size_of::<u64>()]);
-        assert_eq!((earlier.early_locks, earlier.learned_locks), (3, 0));
+        7_u64.put(&mut bytes);
+        assert_eq!(read(&bytes), session);
     }
 }

@@ -22,7 +22,6 @@
 //! then it would take effect after it was reported as not sent.
 
 mod calls;
-mod contention;
 mod following;
 mod near;
 mod near_transaction;

@@ -8,7 +8,6 @@
 
 use std::sync::Arc;
 
-use super::contention::{Fate, Group};
 use super::near_transaction::{Ending, NearTransaction, Recorder};
 use super::statement_class::{Class, takes_lock};
 use super::transaction::Transaction;
@@ -28,10 +27,6 @@ const QUERY_SETTINGS: [&str; 5] = [
     "short_column_names",
     "trusted_schema",
 ];
-
-/// After this many moved transactions in a row that have only read, a connection reads on the near
-/// node, whatever conflicts other connections have.
-const MAX_NEEDLESS_MOVES: u8 = 3;
 
 /// Where a statement runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,33 +65,6 @@ pub(super) struct Attachment {
     /// The last transaction has had a conflict. Its retry begins on the leader, because a move
     /// without evidence can fail each time, as after `SELECT random()`.
     has_conflict: bool,
-    /// The open transaction, if it is a concurrent one from the near node, and its fate so far.
-    moved: Option<(Group, Fate)>,
-    needless_moves: u8,
-}
-
-impl Attachment {
-    /// Follows the reply to a statement, and learns from the end of a moved transaction.
-    fn follow(&mut self, class: &Class, is_conflict: bool) {
-        self.has_conflict |= is_conflict;
-        let Some((group, so_far)) = &mut self.moved else {
-            return;
-        };
-
-        let fate = match class {
-            _ if is_conflict => Fate::Conflict,
-            Class::Commit | Class::Rollback | Class::Begin(_) | Class::Lock => *so_far,
-            Class::Write { .. } => return *so_far = Fate::Wrote,
-            _ => return,
-        };
-        group.learn(fate);
-
-        self.moved = None;
-        self.needless_moves = match fate {
-            Fate::OnlyRead => self.needless_moves.saturating_add(1),
-            Fate::Wrote | Fate::Conflict => 0,
-        };
-    }
 }
 
 impl Route {
@@ -144,19 +112,6 @@ impl Session {
         self.near.as_ref()?.recorder.transaction().map(Arc::new)
     }
 
-    /// Returns true if the open transaction should move before a statement that could run here:
-    /// transactions that begin with it have many conflicts.
-    pub fn moves_before(&mut self, kind: StatementKind, sql: &str, leader: Option<&Self>) -> bool {
-        let group = match &mut self.near {
-            Some(near) if !kind.controls_transaction() => near.recorder.choose_group(sql),
-            _ => None,
-        };
-
-        let only_reads =
-            leader.is_some_and(|it| it.attachment.needless_moves >= MAX_NEEDLESS_MOVES);
-        group.is_some_and(Group::is_contended) && !only_reads
-    }
-
     /// Returns the open transaction, and queues the request for its evidence. Read the outstanding
     /// replies before the leader [carries](Self::carry) it, and run no more queries here.
     pub fn begin_move(&mut self) -> Option<Arc<NearTransaction>> {
@@ -191,7 +146,6 @@ impl Session {
                 }
                 _ => self.queue_repeat(&transaction.request())?,
             }
-            self.attachment.moved = transaction.group.map(|group| (group, Fate::OnlyRead));
         }
 
         self.transaction = Transaction::begun(transaction.begin.clone());
@@ -268,10 +222,9 @@ impl Session {
             return near.recorder.ended(head.ticket, &ending, has_called);
         }
 
-        let is_conflict = matches!(
+        self.attachment.has_conflict |= matches!(
             response,
             Some(Response::Failure(failure)) if failure.kind() == FailureKind::BusySnapshot
         );
-        self.attachment.follow(&head.class, is_conflict);
     }
 }

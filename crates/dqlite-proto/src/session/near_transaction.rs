@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock};
 
 use super::Ticket;
-use super::contention::Group;
 use super::statement_class::Class;
 use crate::encoding::WORD;
 use crate::error::{Failure, Violation};
@@ -35,8 +34,6 @@ pub struct NearTransaction {
     evidence: OnceLock<Box<[u8]>>,
     /// True once a query was sent.
     has_read: bool,
-    /// Only a concurrent transaction has one, from its first query on.
-    pub(super) group: Option<Group>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,7 +46,6 @@ struct Savepoint {
 #[derive(Debug)]
 pub(super) struct Recorder {
     key: DigestKey,
-    database: Box<str>,
     open: Option<NearTransaction>,
     /// The outstanding EVIDENCE, and its transaction.
     moving: Option<(Ticket, Arc<NearTransaction>)>,
@@ -97,7 +93,6 @@ impl NearTransaction {
             savepoints: Vec::new(),
             evidence: OnceLock::new(),
             has_read: false,
-            group: None,
         }
     }
 
@@ -169,7 +164,6 @@ impl Recorder {
     pub(super) fn new() -> Self {
         Self {
             key: DigestKey::random(),
-            database: Box::default(),
             open: None,
             moving: None,
             statements: 0,
@@ -193,16 +187,6 @@ impl Recorder {
         Some(transaction)
     }
 
-    /// Returns the group of a concurrent transaction, if this will be its first query.
-    pub(super) fn choose_group(&mut self, query: &str) -> Option<Group> {
-        let transaction = self.open.as_mut()?;
-        if transaction.has_read || !sql::is_begin_concurrent(&transaction.begin) {
-            return None;
-        }
-        transaction.group = Some(Group::of(&self.database, query));
-        transaction.group
-    }
-
     pub(super) fn expect_evidence(&mut self, ticket: Ticket, transaction: Arc<NearTransaction>) {
         self.moving = Some((ticket, transaction));
     }
@@ -215,7 +199,6 @@ impl Recorder {
 
     pub(super) fn queued(&mut self, ticket: Ticket, request: &Request<'_>) {
         let (sql, kind) = match *request {
-            Request::Open { name, .. } => return self.database = name.into(),
             Request::Prepare { sql } => return self.preparing.push_back((ticket, sql.into())),
             Request::Finalize { statement } => return drop(self.prepared.remove(&statement)),
             Request::ExecSql { sql, .. } => (sql, kind_of(sql)),
@@ -294,7 +277,6 @@ impl Recorder {
                     savepoints: Vec::new(),
                     evidence: OnceLock::new(),
                     has_read: !self.running.is_empty(),
-                    group: None,
                 });
             }
             StatementKind::Savepoint | StatementKind::Release | StatementKind::RollbackTo => {

@@ -154,7 +154,7 @@ impl Decider {
 
         let sessions = match near.as_mut().filter(|it| it.transaction().is_open()) {
             Some(near) => match near.link() {
-                Some(link) => Sessions::of(link.session_mut(), leader_session),
+                Some(link) => Sessions::of(link.session(), leader_session),
                 None => Sessions::LostNearTransaction,
             },
             None if leader.is_some() && leader_session.is_none() => Sessions::LostLeader,

@@ -16,7 +16,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::row_locks::{Goal, LockOwner, LockTable, Obstacle, Wait};
-use super::write_lock::{Drain, Kind, PreemptibleGuard, WriteGuard, WriteLock};
+use super::write_lock::{Drain, Kind, WriteGuard, WriteLock, YieldingGuard};
 use super::yielding::{Holder, yield_time};
 use crate::host::{Interrupt, TimedWait};
 use crate::sync::lock;
@@ -72,21 +72,9 @@ impl WriteLock {
     pub(crate) fn acquire_yielding(
         self: &Arc<Self>,
         waiter: &Waiter<'_>,
-    ) -> Result<PreemptibleGuard, GaveUp> {
+    ) -> Result<YieldingGuard, GaveUp> {
         let guard = self.acquire_for(Goal::YieldingLock, Kind::Yielding, waiter)?;
-        Ok(PreemptibleGuard::new(guard))
-    }
-
-    /// Like [`Self::acquire`], but waits for no holder of rows, and also gives up if one writer
-    /// keeps the lock for long. A queue that moves is worth the wait: all that leave it would have
-    /// conflicts.
-    pub(crate) fn acquire_learned(
-        self: &Arc<Self>,
-        timeout: Duration,
-        interrupt: &dyn Interrupt,
-    ) -> Option<PreemptibleGuard> {
-        let guard = self.queue_as(Kind::Learned, timeout, interrupt, &|| None)?;
-        (!self.has_row_holders()).then(|| PreemptibleGuard::new(guard))
+        Ok(YieldingGuard::new(guard))
     }
 
     /// Waits for the write lock, which the caller must pass on before its request ends.

@@ -41,7 +41,6 @@ use crate::sqlite::vfs::drop_watch::{self, Cascade};
 #[cfg(target_os = "linux")]
 use crate::sqlite::vfs::preupdate::{self, HookUser, Hooks, PreupdateHook};
 use crate::sqlite::view::pending::PendingCommit;
-use crate::sqlite::view::preemptible_lock::LockOutcome;
 use crate::sqlite::view::schema_guard::SchemaGuard;
 use crate::sqlite::view::{Deference, View, Writes};
 use crate::sqlite::written_tables::WrittenTables;
@@ -544,28 +543,6 @@ impl Connection {
     /// not the real one.
     pub fn yield_lock(&self) {
         lock(&self.view).yield_lock();
-    }
-
-    /// Keeps others from committing until the open concurrent transaction ends, or until a writer
-    /// has waited for some time. Returns false if the lock is not free within `timeout` and the
-    /// busy timeout, or if one holder keeps it for long.
-    pub fn lock_preemptibly(&self, timeout: Duration) -> bool {
-        lock(&self.view).lock_preemptibly(timeout)
-    }
-
-    /// Tells once what has become of the lock of [`Self::lock_preemptibly`].
-    pub fn take_lock_outcome(&self) -> Option<LockOutcome> {
-        lock(&self.view).take_lock_outcome()
-    }
-
-    /// Returns true if the open transaction has read another state than the committed one.
-    pub fn is_outdated(&self) -> bool {
-        lock(&self.view).is_outdated()
-    }
-
-    /// Rolls back, so that a concurrent transaction can be opened again on the committed state.
-    pub fn restart_without_lock(&self) -> Result<Restart<'_>, Error> {
-        Restart::after_rollback(&self.sqlite)
     }
 
     /// Waits for the write lock, and then rolls back, so that the transaction can be opened again

@@ -72,7 +72,7 @@ pub struct Restart<'a> {
 }
 
 impl<'a> Restart<'a> {
-    pub(super) fn after_rollback(sqlite: &'a Connection) -> Result<Self, Error> {
+    fn after_rollback(sqlite: &'a Connection) -> Result<Self, Error> {
         // The rollback resets the setting, and must also happen if the setting cannot be read.
         let defers = sqlite.query_row("PRAGMA defer_foreign_keys", [], |row| row.get(0));
         roll_back(sqlite)?;

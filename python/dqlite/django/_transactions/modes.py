@@ -204,14 +204,13 @@ class TransactionModes:
             cursor.execute(sql)
 
     def _has_firm_lock(self) -> bool:
-        # The node reports no lock that may yield. But a learned lock can be taken away, too.
-        core = self._driver._core  # noqa: SLF001 - of this package
-        return core.holds_write_lock and not self.is_concurrent()
+        # The node reports no lock that may yield.
+        return self._driver._core.holds_write_lock  # noqa: SLF001 - of this package
 
     def _make_lock_firm(self) -> None:
         try:
             self._run_unlogged(TAKE_WRITE_LOCK)
-            if not self._driver._core.holds_write_lock:  # noqa: SLF001 - of this package
+            if not self._has_firm_lock():
                 self._lock_by_nested_begin()
         except Error as error:
             if not _is_read_only(error):

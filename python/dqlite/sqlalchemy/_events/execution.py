@@ -118,8 +118,6 @@ class DqliteExecutionContext(SQLiteExecutionContext):
             if _transactions.begins_at_write(driver):
                 fetch(driver, "BEGIN IMMEDIATE")
                 self._core.fate.is_implied = True
-        elif driver.session_mode == "concurrent" or driver.isolation_level == "CONCURRENT":
-            fetch(driver, TAKE_WRITE_LOCK)  # also with a learned lock, which can be taken away
         elif not self._core.holds_write_lock and driver.session_mode != "read_only":
             fetch(driver, TAKE_WRITE_LOCK)
 

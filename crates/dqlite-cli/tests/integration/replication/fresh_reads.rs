@@ -192,41 +192,6 @@ fn transaction_that_moves_by_its_pages_has_a_conflict_only_with_a_rival() {
 }
 
 #[test]
-fn only_writers_with_many_conflicts_leave_the_near_node() {
-    const POPULAR: &str = "SELECT count(*) AS popular FROM ledger";
-
-    let (trio, near, mut reader) = start();
-    let mut writer = other_process(&trio);
-    let reads_near = |reader: &mut Connection, query: &str| {
-        let before = total(&trio, near, "fresh");
-        let mut transaction = begin(reader, true);
-        transaction.query_scalar::<i64>(query, ()).unwrap();
-        transaction.commit().unwrap();
-        total(&trio, near, "fresh") > before
-    };
-
-    for _ in 0..5 {
-        let mut loser = Connection::open(&beside(&trio, near)).unwrap();
-        let mut transaction = begin(&mut loser, true);
-        transaction.query_scalar::<i64>(POPULAR, ()).unwrap();
-        writer.run(INSERT).unwrap();
-        transaction
-            .execute(INSERT, ())
-            .and_then(|_| transaction.commit())
-            .unwrap_err();
-    }
-
-    // Another query stays, and a connection that only reads returns.
-    let await_near = |reader: &mut Connection, query| {
-        await_that(query, || reads_near(reader, query).then_some(()).ok_or(())).unwrap();
-    };
-    await_near(&mut reader, "SELECT count(*) AS calm FROM ledger");
-    let mut reader = Connection::open(&beside(&trio, near)).unwrap();
-    assert!(!reads_near(&mut reader, POPULAR));
-    await_near(&mut reader, POPULAR);
-}
-
-#[test]
 fn transaction_moves_without_evidence_from_a_frozen_node() {
     let (mut trio, near, mut reader) = start();
 

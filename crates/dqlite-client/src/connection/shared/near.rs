@@ -83,7 +83,7 @@ impl<D: Driver> ConnectionCore<D> {
             self.decider.require_leader();
         }
         let parked = self.parked.as_ref().map(|it| it.driver.session());
-        let sessions = Sessions::of(self.driver.session_mut(), parked);
+        let sessions = Sessions::of(self.driver.session(), parked);
 
         match self.decider.route(plan.kind(), plan.sql(), sessions) {
             Route::Nowhere => {

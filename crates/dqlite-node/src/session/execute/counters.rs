@@ -12,7 +12,6 @@ pub(super) struct Counters {
     /// The session's total of changed rows at the last statistics.
     total_changes: Cell<u64>,
     took_lock_early: Cell<bool>,
-    took_learned_lock: Cell<bool>,
     conflict: Cell<Option<Conflict>>,
 }
 
@@ -24,11 +23,6 @@ impl Counters {
     /// A concurrent transaction has taken the write lock before its COMMIT.
     pub(super) fn count_early_lock(&self) {
         self.took_lock_early.set(true);
-    }
-
-    /// A concurrent transaction has taken the write lock because its group often has conflicts.
-    pub(super) fn count_learned_lock(&self) {
-        self.took_learned_lock.set(true);
     }
 
     /// `sql` is the statement whose result has changed, if the node knows it.
@@ -59,7 +53,6 @@ impl Counters {
             rows,
             lock_wait,
             took_lock_early: self.took_lock_early.take(),
-            took_learned_lock: self.took_learned_lock.take(),
             conflict: self.conflict.take(),
         }
     }

@@ -46,8 +46,6 @@ use dqlite_proto::{Code, Failure, ParamsRef, Response, TransactionStatus};
 use dqlite_store::rusqlite::{self, Statement, TransactionState};
 use dqlite_store::{Access, Connection, Inputs, Trial};
 
-use self::concurrent::learning::ending_without_conflict;
-pub(super) use self::concurrent::learning::{LearnedLocks, Learning};
 use self::counters::Counters;
 use self::http::Http;
 pub(super) use self::receipts::ExpectedReply;
@@ -127,7 +125,6 @@ pub(super) struct Executor<'a> {
     /// The digest of the last result that has needed one.
     last_digest: Cell<u64>,
     counters: Counters,
-    learning: Learning<'a>,
     tokens: RefCell<SessionTokens<'a>>,
     /// Present from the start of a transaction or a write until the end of its last request.
     pass: RefCell<Option<Pass<'a>>>,
@@ -141,7 +138,6 @@ impl<'a> Executor<'a> {
         channel: &'a Arc<Channel>,
         connection: &'a Connection,
         max_reply_bytes: usize,
-        learning: Learning<'a>,
         tokens: SessionTokens<'a>,
         row_lock_counters: &'a RowLockCounters,
     ) -> Self {
@@ -163,7 +159,6 @@ impl<'a> Executor<'a> {
             digest_key: Cell::new(DigestKey::random()),
             last_digest: Cell::new(0),
             counters: Counters::default(),
-            learning,
             tokens: RefCell::new(tokens),
             pass: RefCell::default(),
             receipts: Receipts::default(),
@@ -266,8 +261,6 @@ impl<'a> Executor<'a> {
 
         transaction.end_statement(before, sql, result.as_ref().err(), self.in_transaction());
         if !transaction.is_optimistic() {
-            let ending = ending_without_conflict(self.connection.take_lock_outcome());
-            self.learning.end_transaction(ending);
             self.tokens.borrow_mut().release();
         }
         result

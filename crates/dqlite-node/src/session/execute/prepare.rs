@@ -109,9 +109,8 @@ impl<'a> Executor<'a> {
             && failure.code == Code::ERROR
             && !self.functions.has_authorizer()
         {
-            // The step fixes the state of the transaction, so a learned lock must come first. And
-            // SQLite may have used an older schema than that of this state.
-            self.take_learned_lock(transaction, sql)?;
+            // The step fixes the state of the transaction. SQLite may have used an older schema
+            // than that of this state.
             let run = Run::of_invalid(sql, self.read_schema_basis()?);
             failure = match self.prepare_in_sqlite(sql) {
                 Ok(statement) => return Ok(statement),

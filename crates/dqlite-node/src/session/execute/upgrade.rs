@@ -16,7 +16,6 @@ use dqlite_proto::{Code, Failure};
 use dqlite_store::rusqlite::Statement;
 use dqlite_store::{Access, Error, ReservedRowids, Restart};
 
-use super::concurrent::statement_conflicts::Ending;
 use super::step::Call;
 use super::{Executor, Output};
 use crate::session::abort::{Abort, Reported};
@@ -70,9 +69,7 @@ impl Executor<'_> {
         let restart = restart.map_err(|error| failures::of_store(error, self.replica))?;
 
         let second_run = || {
-            // IMMEDIATE replaces the client's BEGIN. A transaction whose steps write nothing would
-            // otherwise lose the lock at the end of its next statement.
-            self.open_again(&restart, "BEGIN IMMEDIATE", concurrent)?;
+            self.open_again(&restart, concurrent)?;
             if has_lost_deferral {
                 let sqlite = self.connection.sqlite();
                 let deferred = sqlite.execute_batch("PRAGMA defer_foreign_keys = ON");
@@ -96,26 +93,6 @@ impl Executor<'_> {
             self.connection.bound_second_run(history.time(), compare)
         };
         self.end_second_run(self.functions.without_calls(second_run))
-    }
-
-    /// Opens a concurrent transaction again on the committed state, and repeats its steps on
-    /// private pages. The steps have reserved no ids. Any failure rolls the transaction back.
-    pub(super) fn move_to_committed(&self, concurrent: &mut Concurrent) -> Result<(), Failure> {
-        let second_run = || {
-            let restart = self.connection.restart_without_lock();
-            let restart = restart.map_err(|error| failures::of_store(error, self.replica))?;
-            self.open_again(&restart, "BEGIN", concurrent)?;
-
-            let compare = || self.first_changed_step(&concurrent.history);
-            self.write_privately(compare).unwrap_or(Ok(None))
-        };
-        self.end_second_run(self.functions.without_calls(second_run))?;
-
-        // The private pages were too many, and are gone.
-        if !self.in_transaction() {
-            concurrent.phase = Phase::NeedsLock;
-        }
-        Ok(())
     }
 
     /// Rolls the transaction back, unless all its steps have had the same replies.
@@ -174,13 +151,11 @@ impl Executor<'_> {
         self.functions.without_calls(upgrade)
     }
 
-    /// Opens a concurrent transaction by `begin`, with the session as it was at the client's BEGIN.
-    fn open_again(
-        &self,
-        restart: &Restart<'_>,
-        begin: &str,
-        concurrent: &Concurrent,
-    ) -> Result<(), Failure> {
+    /// Opens a concurrent transaction with the session as it was at the client's BEGIN.
+    fn open_again(&self, restart: &Restart<'_>, concurrent: &Concurrent) -> Result<(), Failure> {
+        // IMMEDIATE replaces the client's BEGIN. A transaction whose steps write nothing would
+        // otherwise lose the lock at the end of its next statement.
+        let begin = "BEGIN IMMEDIATE";
         let opening = concurrent.history.opening().statements();
         self.feed.run(&self.functions, begin, || {
             let savepoints = opening.iter().skip(1).map(AsRef::as_ref);
@@ -309,7 +284,6 @@ impl Executor<'_> {
         }
 
         self.counters.count_conflict(sql);
-        self.learning.end_transaction(Ending::Conflict);
         failures::conflict(sql)
     }
 }
@@ -380,8 +354,7 @@ impl Executor<'_> {
         self.last_digest.get()
     }
 
-    /// Counts a conflict of this statement, and returns its failure. No lock is learned from it: a
-    /// lock cannot protect the reads on the other node.
+    /// Counts a conflict of this statement, and returns its failure.
     pub(in crate::session) fn count_conflict(
         &self,
         sql: Option<&str>,

@@ -24,7 +24,7 @@ use super::{Activity, Deference, FormerState, Refusal, View, Writes};
 use crate::commit::outcome::Commit;
 use crate::commit::transaction::Transaction;
 use crate::commit::whole_lock::{Turn, Waiter};
-use crate::commit::write_lock::{Drain, PreemptibleGuard};
+use crate::commit::write_lock::{Drain, YieldingGuard};
 use crate::error::Error;
 use crate::host::TimedWait;
 use crate::invariant::invariant;
@@ -191,11 +191,6 @@ impl View {
         self.returns_to = Some(former);
     }
 
-    /// See [`Connection::is_outdated`](crate::Connection::is_outdated).
-    pub(crate) fn is_outdated(&self) -> bool {
-        self.state.is_some() && self.cache.number != Some(self.database.committed_number())
-    }
-
     fn reads_older_state(&self) -> bool {
         matches!(self.activity, Activity::Reading | Activity::ReadTransaction)
             && self.cache.number != Some(self.database.tip().number)
@@ -217,10 +212,7 @@ impl View {
             _ => return Err(Refusal::ReadOnly),
         };
         if self.guard.is_none() {
-            self.guard = self.preemptible.make_firm();
-        }
-        if self.guard.is_none() {
-            self.guard = self.yielding.take().and_then(PreemptibleGuard::into_firm);
+            self.guard = self.yielding.take().and_then(YieldingGuard::into_firm);
         }
         if self.guard.is_none() && self.deference != Deference::Deferred {
             // A statement that will defer to a drain need not take a yielding lock away for it.

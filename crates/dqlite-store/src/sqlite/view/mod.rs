@@ -16,16 +16,15 @@
 //! [`locks`] has the rows about locks, [`pages`] those about pages, and [`statement_end`] the last
 //! two, with the rule for when the write lock passes on. [`cache_tracker`] follows what SQLite
 //! remembers between transactions. [`schema_guard`] and [`private_pages`] serve two special writes.
-//! [`preemptible_lock`] keeps other writers away from a concurrent transaction, and
-//! [`yielding_lock`] from a deferred one. [`spilling`] decides when written pages leave memory, and
-//! a statement ends as a [`pending`] commit. [`parking`] is for transactions that lock rows.
+//! [`yielding_lock`] keeps other writers away from a deferred transaction. [`spilling`] decides
+//! when written pages leave memory, and a statement ends as a [`pending`] commit. [`parking`] is
+//! for transactions that lock rows.
 
 mod cache_tracker;
 mod locks;
 mod pages;
 mod parking;
 pub(crate) mod pending;
-pub(crate) mod preemptible_lock;
 mod private_pages;
 pub(crate) mod schema_guard;
 mod spilling;
@@ -38,7 +37,6 @@ use std::task::Waker;
 use std::time::Duration;
 
 use self::cache_tracker::{CacheTracker, Purpose};
-use self::preemptible_lock::PreemptibleLock;
 use self::private_pages::PrivatePages;
 use self::schema_guard::SchemaGuard;
 use self::spilling::Spilling;
@@ -49,7 +47,7 @@ use crate::commit::outcome::Commit;
 use crate::commit::progress::ProgressProbe;
 use crate::commit::row_locks::{LockOwner, Obstacle};
 use crate::commit::transaction::Transaction;
-use crate::commit::write_lock::{PreemptibleGuard, WriteGuard, WriteLock};
+use crate::commit::write_lock::{WriteGuard, WriteLock, YieldingGuard};
 use crate::error::Error;
 use crate::format::trailer::Receipt;
 use crate::host::Interrupt;
@@ -138,9 +136,8 @@ pub(crate) struct View {
     shown: Option<Shown>,
     /// Present while the view holds the write lock.
     guard: Option<WriteGuard>,
-    preemptible: PreemptibleLock,
     /// Present from the start of a yielding transaction until its first write or its end.
-    yielding: Option<PreemptibleGuard>,
+    yielding: Option<YieldingGuard>,
     /// The connection, as row locks name it.
     pub(crate) owner: LockOwner,
     /// True while the transaction passes the write lock on after each statement.
@@ -198,7 +195,6 @@ impl View {
             returns_to: None,
             shown: None,
             guard: None,
-            preemptible: PreemptibleLock::Absent,
             yielding: None,
             owner: LockOwner::unique(),
             is_parking: false,

@@ -90,7 +90,6 @@ impl View {
             Purpose::Statement
         };
         if !in_transaction {
-            self.preemptible.release();
             self.yielding = None;
             self.is_parking = false;
         }

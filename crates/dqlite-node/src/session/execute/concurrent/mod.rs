@@ -20,10 +20,6 @@
 //! 4. The first write, if a query before it could not be recorded. See
 //!    [`Transaction::Unrepeatable`].
 //!
-//! A *learned* lock changes none of this. If transactions that begin with the same statement often
-//! have conflicts, the transaction holds a preemptible lock from that statement on, and goes
-//! through the same phases. Only this can make a transaction wait that has nothing but queries.
-//!
 //! Taking the lock can end in these ways:
 //!
 //! | what happens | the client gets | the transaction is then |
@@ -34,12 +30,8 @@
 //! | a reply differs, or the second run takes too long | `SQLITE_BUSY_SNAPSHOT` | rolled back |
 //! | the second run fails, as on a full disk | that error | rolled back |
 
-pub(super) mod learning;
 mod rowids;
 mod skipping;
-pub(super) mod statement_conflicts;
-
-use std::time::Duration;
 
 use dqlite_proto::sql::{StatementKind, locking};
 use dqlite_proto::{Code, Failure, keepalive};
@@ -53,7 +45,7 @@ use crate::session::history::{Basis, Observed, Run};
 use crate::session::plans::Choice;
 use crate::session::transaction::{Concurrent, Phase, SessionValues, Transaction};
 use crate::session::verbs::{
-    inspects_only_schema, is_about_token, is_assigning_pragma, is_inspection, is_lock_request, kind,
+    inspects_only_schema, is_assigning_pragma, is_inspection, is_lock_request, kind,
 };
 
 /// The private pages of all sessions may take the node's memory limit, divided by this number.
@@ -103,7 +95,6 @@ impl Executor<'_> {
             defers_foreign_keys: self.defers_foreign_keys(),
         };
         transaction.make_concurrent(at_begin, registration);
-        self.learning.begin_transaction();
     }
 
     pub(super) fn run_concurrent(
@@ -113,10 +104,6 @@ impl Executor<'_> {
         call: &mut Call<'_, '_>,
     ) -> Result<(), Failure> {
         let kind = kind(call.sql);
-        // All transactions with a token begin alike, so the statement after it tells their group.
-        if !kind.controls_transaction() && !is_about_token(call.sql) {
-            self.take_learned_lock(transaction, call.sql)?;
-        }
         let Transaction::Concurrent(concurrent) = transaction else {
             return self.run_unrepeatable(transaction, statement, call);
         };
@@ -186,46 +173,6 @@ impl Executor<'_> {
             *transaction = Transaction::Locked;
         }
         committed
-    }
-
-    /// Takes a preemptible write lock before the first statement, if transactions that begin with
-    /// it often have conflicts.
-    pub(super) fn take_learned_lock(
-        &self,
-        transaction: &mut Transaction,
-        sql: &str,
-    ) -> Result<(), Failure> {
-        if !self.learning.advises_lock(sql) || self.is_query_only() {
-            return Ok(());
-        }
-
-        // The wait counts for `statement_timeout`, and must leave time for the statement itself.
-        let timeout = match self.channel.statement_timeout() {
-            Some(limit) => limit / 4,
-            None => Duration::MAX,
-        };
-        // The client has not asked for the lock, and may only read. So the client does not get a
-        // timeout, and goes on without the lock.
-        if !self.connection.lock_preemptibly(timeout) {
-            return Ok(());
-        }
-        self.counters.count_learned_lock();
-        self.counters.count_early_lock();
-
-        // The insert of a token has fixed the state before the wait. Without a move, the
-        // transaction would miss the commits of all that it has waited for.
-        if let Transaction::Concurrent(concurrent) = transaction
-            && concurrent.phase == Phase::Private
-            && concurrent.history.reservations().is_empty()
-            && self.connection.is_outdated()
-        {
-            let moved = self.move_to_committed(concurrent);
-            if let Err(failure) = &moved {
-                *transaction = Transaction::aborted_by(failure);
-            }
-            return moved;
-        }
-        Ok(())
     }
 
     /// Lets `work` write private pages. `None` if they were too many, and are rolled back.

@@ -4,23 +4,24 @@
 //! the tip and moves it. [`view`](crate::sqlite::view) decides when a guard is dropped. All
 //! writers enter the queue through [`whole_lock`](super::whole_lock).
 //!
-//! A [`PreemptibleGuard`] is a place in the same queue that only keeps others from committing. Its
-//! owner has changed nothing in the tip. So a waiting writer can take the place away at any time,
-//! also while the owner's client is silent. A *learned* guard, which no client has asked for, gives
-//! way soon. A [`yielding`](super::yielding) one waits like a writer, and gives way late.
+//! A [`YieldingGuard`] is a place in the same queue that only keeps others from committing. Its
+//! owner has changed nothing in the tip. So a waiting writer can *preempt* it: take the place away,
+//! also while the owner's client is silent. [`yielding`](super::yielding) says when.
 //!
 //! The end of a leadership closes the lock, and takes it from nobody. A session that is stuck in a
 //! statement thus keeps a lock that means nothing, and the next leadership begins with a new one.
 
+mod probe;
+
 use std::collections::VecDeque;
-use std::fmt;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::thread::{self, Thread, ThreadId};
+use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
-use super::row_locks::{LockOwner, LockTable};
+pub use self::probe::LockProbe;
+use super::row_locks::LockTable;
 use super::yielding::{Holder, yield_time};
 use crate::concurrent::rowids::Rowids;
 use crate::host::{Interrupt, TimedWait};
@@ -32,11 +33,6 @@ use crate::sync::lock;
 const INTERRUPT_INTERVAL_PER_WAITER: Duration = Duration::from_millis(3);
 const MIN_INTERRUPT_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_INTERRUPT_INTERVAL: Duration = Duration::from_millis(150);
-/// How long a writer waits for learned guards, and how long a learned guard waits for one holder:
-/// its client has not asked for the lock, and the node does not know the client's timeout.
-const PREEMPTION_TIMEOUT: Duration = Duration::from_millis(250);
-/// Writers that have given up count as blocked for this time, because they will come again.
-const RETRY_TIME: Duration = Duration::from_secs(30);
 
 /// Returns the running drain, if the waiter must commit before its end.
 pub(crate) type Drain<'a> = &'a dyn Fn() -> Option<TimedWait>;
@@ -59,8 +55,6 @@ pub(crate) struct WriteLock {
 struct Queue {
     /// The first one holds the lock. So nobody can overtake a waiter that is about to wake.
     writers: VecDeque<Writer>,
-    /// How many of them are learned.
-    learned: usize,
     last_number: u64,
     /// When the present holder has got the lock.
     held_since: Option<Instant>,
@@ -83,15 +77,7 @@ pub(super) enum Kind {
     Firm,
     /// A firm guard for a statement that will not commit.
     Statement,
-    Learned,
     Yielding,
-}
-
-/// Tells other threads about the place of one connection in the queue.
-pub struct LockProbe {
-    write_lock: Arc<WriteLock>,
-    thread: ThreadId,
-    owner: LockOwner,
 }
 
 /// A place in the queue. Dropping the first one hands the lock to the next.
@@ -102,7 +88,7 @@ pub(crate) struct WriteGuard {
 }
 
 /// The first place in the queue, until a writer takes it away.
-pub(crate) struct PreemptibleGuard(WriteGuard);
+pub(crate) struct YieldingGuard(WriteGuard);
 
 impl WriteLock {
     /// Returns true if a transaction keeps row locks.
@@ -166,55 +152,22 @@ impl WriteLock {
         interrupt: &dyn Interrupt,
         drain: Drain<'_>,
     ) -> Option<WriteGuard> {
-        // Most of the timeout must stay for the writers that are queued before this one.
-        let limit = timeout.min(interrupt.time_limit().unwrap_or(Duration::MAX));
-        let patience = PREEMPTION_TIMEOUT.min(limit / 4);
         let waiter = TimedWait {
             start,
-            timeout: limit,
+            timeout: timeout.min(interrupt.time_limit().unwrap_or(Duration::MAX)),
         };
 
-        let (mut last_holder, mut holder_seen) = (self.holder(), start);
         while !self.is_closed() {
-            let holder = self.holder();
-            if holder == Some(guard.number) {
+            // A yielding guard can be preempted before its thread has woken.
+            if guard.is_first() || guard.kind == Kind::Yielding && !self.has_place(&guard) {
                 return Some(guard);
             }
-            if holder != last_holder {
-                (last_holder, holder_seen) = (holder, Instant::now());
-            }
 
-            let mut left = timeout.saturating_sub(start.elapsed());
-            match guard.kind {
-                // A guard can be preempted before its thread has woken.
-                Kind::Learned if !self.has_place(&guard) => break,
-                Kind::Yielding if !self.has_place(&guard) => return Some(guard),
-                // Without the preemption, one silent reader would make each later transaction of
-                // its kind wait as long.
-                Kind::Learned if holder_seen.elapsed() >= PREEMPTION_TIMEOUT => {
-                    self.overtake(guard.number, true);
-                    return guard.is_first().then_some(guard);
-                }
-                Kind::Learned => {
-                    left = left.min(PREEMPTION_TIMEOUT.saturating_sub(holder_seen.elapsed()));
-                }
-                // Overtaking costs the others only time, but a preempted holder may have a
-                // conflict. So each holder gets the whole patience, however long the queue has
-                // been.
-                Kind::Firm | Kind::Statement | Kind::Yielding if start.elapsed() >= patience => {
-                    let must_preempt = holder_seen.elapsed() >= patience || left.is_zero();
-                    if self.overtake(guard.number, must_preempt) {
-                        continue;
-                    }
-                }
-                Kind::Firm | Kind::Statement | Kind::Yielding => {}
-            }
-
-            // A learned guard has given up long before a holder must yield. And a waiter without
-            // time would only give the lock to the one ahead of it.
+            // A waiter without time would only give the lock to the one ahead of it.
+            let left = timeout.saturating_sub(start.elapsed());
             let can_gain = !left.is_zero() || lock(&self.queue).position(guard.number) == Some(1);
             let mut until_yield = Duration::MAX;
-            if guard.kind != Kind::Learned && can_gain {
+            if can_gain {
                 until_yield = self.take_yielding_lock(guard.number, waiter, drain());
                 if until_yield.is_zero() {
                     continue;
@@ -222,11 +175,6 @@ impl WriteLock {
             }
 
             if left.is_zero() || interrupt.is_requested() {
-                // The node does not know a client's own timeout. If that is shorter than the
-                // patience, each attempt of the client would fail behind one silent holder.
-                if guard.kind != Kind::Learned {
-                    self.overtake(guard.number, true);
-                }
                 break;
             }
 
@@ -235,7 +183,7 @@ impl WriteLock {
             let interval = INTERRUPT_INTERVAL_PER_WAITER
                 .saturating_mul(self.waiters())
                 .clamp(MIN_INTERRUPT_INTERVAL, MAX_INTERRUPT_INTERVAL);
-            thread::park_timeout(left.min(interval).min(patience).min(until_yield));
+            thread::park_timeout(left.min(interval).min(until_yield));
         }
         None
     }
@@ -260,34 +208,9 @@ impl WriteLock {
         left
     }
 
-    /// Moves a waiting writer, and those before it, ahead of the learned waiters. With
-    /// `must_preempt`, a learned holder also loses its place. Returns true if one has lost it.
-    fn overtake(&self, number: u64, must_preempt: bool) -> bool {
-        let mut queue = lock(&self.queue);
-        if queue.learned == 0 {
-            return false;
-        }
-        let Some(position @ 1..) = queue.position(number) else {
-            return false;
-        };
-
-        // The sort is stable, so each kind keeps its order.
-        let waiters = &mut queue.writers.make_contiguous()[1..=position];
-        waiters.sort_by_key(|writer| writer.kind == Kind::Learned);
-
-        let preempts = must_preempt && queue.writers[0].kind == Kind::Learned;
-        if preempts {
-            self.remove(queue, 0);
-        }
-        preempts
-    }
-
     /// Takes a guard out of the queue. If it was the first, the lock passes on.
     fn remove(&self, mut queue: MutexGuard<'_, Queue>, position: usize) {
         let removed = queue.writers.remove(position);
-        if removed.as_ref().is_some_and(|it| it.kind == Kind::Learned) {
-            queue.learned -= 1;
-        }
 
         // A waiter has given up, and the holder stays the same.
         if position > 0 {
@@ -329,8 +252,7 @@ impl WriteLock {
         self.is_closed.load(Ordering::Acquire)
     }
 
-    /// The number of waiters that could join the entry of the holder. A learned one cannot,
-    /// because it begins only after the commit of that entry.
+    /// The number of waiters that could join the entry of the holder.
     pub(crate) fn next_writers(&self) -> u32 {
         let queue = lock(&self.queue);
         let will_commit = |it: &&Writer| matches!(it.kind, Kind::Firm | Kind::Yielding);
@@ -342,11 +264,6 @@ impl WriteLock {
     fn waiters(&self) -> u32 {
         let waiters = lock(&self.queue).writers.len().saturating_sub(1);
         waiters.try_into().unwrap_or(u32::MAX)
-    }
-
-    /// The number of the guard that holds the lock.
-    fn holder(&self) -> Option<u64> {
-        lock(&self.queue).writers.front().map(|first| first.number)
     }
 
     fn has_place(&self, guard: &WriteGuard) -> bool {
@@ -364,7 +281,6 @@ impl WriteLock {
             kind,
             is_renewal,
         });
-        queue.learned += usize::from(kind == Kind::Learned);
 
         if queue.writers.len() > 1 {
             queue.note_wait(is_renewal);
@@ -411,123 +327,17 @@ impl Queue {
     }
 }
 
-impl LockProbe {
-    /// The probe of the connection that runs on this thread.
-    pub(crate) fn new(write_lock: Arc<WriteLock>, owner: LockOwner) -> Self {
-        Self {
-            write_lock,
-            thread: thread::current().id(),
-            owner,
-        }
-    }
-
-    /// The connection, as row locks name it.
-    pub const fn owner(&self) -> LockOwner {
-        self.owner
-    }
-
-    /// Returns true if the connection holds the write lock, or has locked rows.
-    pub fn holds_any_lock(&self) -> bool {
-        let holds_rows = self.rows().is_some_and(|it| it.is_holder(self.owner));
-        holds_rows || self.position() == Some(0)
-    }
-
-    /// The connection that this one waits for, unless it waits for the write lock itself.
-    pub fn waits_for(&self) -> Option<LockOwner> {
-        Some(self.rows()?.obstacle_of(self.owner)?.owner)
-    }
-
-    /// 0 while the connection holds the lock, and more while it waits.
-    pub fn position(&self) -> Option<usize> {
-        // The holder of a former leadership's lock stays in its queue, and blocks nobody.
-        if self.write_lock.is_closed() {
-            return None;
-        }
-
+impl WriteGuard {
+    fn is_first(&self) -> bool {
         let queue = lock(&self.write_lock.queue);
         queue
             .writers
-            .iter()
-            .position(|writer| writer.thread.id() == self.thread)
-    }
-
-    /// For how long this connection has held the lock, without its own wait for it.
-    pub fn held_for(&self) -> Option<Duration> {
-        let since = self.queue_while_holding()?.held_since?;
-        Some(since.elapsed())
-    }
-
-    /// Returns true if this connection holds a lock, and a writer or a renewal wants it.
-    pub fn is_in_the_way(&self) -> bool {
-        if self.blocked_by_rows_for().is_some() {
-            return true;
-        }
-        let Some(queue) = self.queue_while_holding() else {
-            return false;
-        };
-        let may_return = |waits: &Range<Instant>| waits.end.elapsed() < RETRY_TIME;
-        queue.writers.len() > 1 || queue.waits.as_ref().is_some_and(may_return)
-    }
-
-    /// Returns true if this connection waits for the lock, and runs no renewal.
-    pub fn is_blocked(&self) -> bool {
-        let queue = lock(&self.write_lock.queue);
-        let mut waiters = queue.writers.iter().skip(1);
-        !self.write_lock.is_closed()
-            && waiters.any(|it| it.thread.id() == self.thread && !it.is_renewal)
-    }
-
-    /// For how long writers have waited for this connection, if it holds a lock. Renewals do not
-    /// count.
-    pub fn blocked_for(&self) -> Option<Duration> {
-        self.blocked_by_write_lock_for()
-            .max(self.blocked_by_rows_for())
-    }
-
-    fn blocked_by_rows_for(&self) -> Option<Duration> {
-        let waits = self.rows()?.blocked(self.owner)?;
-        (waits.end.elapsed() < RETRY_TIME).then(|| waits.end - waits.start)
-    }
-
-    fn blocked_by_write_lock_for(&self) -> Option<Duration> {
-        let queue = self.queue_while_holding()?;
-        let waits = queue.reported_waits.as_ref()?;
-        if !queue.has_only_renewals_waiting() {
-            return Some(waits.start.elapsed());
-        }
-
-        // All writers have given up.
-        let may_return = waits.end.elapsed() < RETRY_TIME;
-        may_return.then(|| waits.end - waits.start)
-    }
-
-    fn rows(&self) -> Option<MutexGuard<'_, LockTable>> {
-        (!self.write_lock.is_closed()).then(|| lock(&self.write_lock.rows))
-    }
-
-    fn queue_while_holding(&self) -> Option<MutexGuard<'_, Queue>> {
-        let queue = lock(&self.write_lock.queue);
-        let is_first = queue.writers.front()?.thread.id() == self.thread;
-        (is_first && !self.write_lock.is_closed()).then_some(queue)
+            .front()
+            .is_some_and(|it| it.number == self.number)
     }
 }
 
-impl fmt::Debug for LockProbe {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter
-            .debug_tuple("LockProbe")
-            .field(&self.thread)
-            .finish()
-    }
-}
-
-impl WriteGuard {
-    fn is_first(&self) -> bool {
-        self.write_lock.holder() == Some(self.number)
-    }
-}
-
-impl PreemptibleGuard {
+impl YieldingGuard {
     pub(super) const fn new(guard: WriteGuard) -> Self {
         Self(guard)
     }
@@ -552,7 +362,6 @@ impl PreemptibleGuard {
         let is_held = queue.position(guard.number) == Some(0);
         if is_held {
             queue.writers[0].kind = Kind::Firm;
-            queue.learned -= usize::from(guard.kind == Kind::Learned);
             guard.kind = Kind::Firm;
         }
 
@@ -568,7 +377,7 @@ impl Drop for WriteGuard {
         match queue.position(self.number) {
             Some(position) => self.write_lock.remove(queue, position),
             None => invariant(
-                matches!(self.kind, Kind::Learned | Kind::Yielding),
+                self.kind == Kind::Yielding,
                 "a firm guard stays in the queue until it is dropped",
             ),
         }
