@@ -194,9 +194,10 @@ impl Executor<'_> {
             return Ok(Some(Setback::Row(locks[place], holder)));
         }
 
-        // The whole lock waits for all rows that a probe could find.
-        let may_have_met_duplicate = footprint.may_ignore || is_duplicate(result);
-        let needs_probe = is_turn && may_have_met_duplicate && self.has_rows_to_probe(footprint);
+        // Under the whole lock, a duplicate may be reported without a wait. But an ignored one must
+        // count: another holder may have deleted that row, and both would commit without it.
+        let may_have_met_duplicate = footprint.may_ignore || (is_turn && is_duplicate(result));
+        let needs_probe = may_have_met_duplicate && self.has_rows_to_probe(footprint);
         Ok(needs_probe.then_some(Setback::Unknown(WholeLockReason::Probe)))
     }
 
