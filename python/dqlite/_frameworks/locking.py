@@ -148,7 +148,8 @@ def _with_calls_in_condition(query: _Query, lock: Lock, comment: str) -> str:
 
 def _labelled(columns: list[list[_Piece]]) -> tuple[list[str], list[str]]:
     """Return the columns of the inner query with unique names, and those of the outer query."""
-    inner, outer, aliases = list[str](), list[str](), set[str]()
+    # SQLite renames a column of a subquery that has one of these names.
+    inner, outer, aliases = list[str](), list[str](), {"true", "false"}
     for number, column in enumerate(columns):
         name = unquoted(column[-1].token)
         quoted = _native.quote_identifier(name)
@@ -271,12 +272,27 @@ def _has_aggregate(column: list[_Piece]) -> bool:
     """Return whether an aggregate function is called outside of a subquery."""
     tokens = words(_text(column))
     depth, subquery_depth = 0, None
-    for word, following in zip(tokens, [*tokens[1:], ""], strict=True):
+    for at, word in enumerate(tokens):
         depth += _NESTING.get(word, 0)
         if subquery_depth is not None and depth >= subquery_depth:
             continue
 
         subquery_depth = depth if word in {"select", "with"} else None
-        if following == "(" and _AGGREGATE.fullmatch(word):
+        if _AGGREGATE.fullmatch(word) and tokens[at + 1 : at + 2] == ["("]:
+            # With several arguments, these are PostgreSQL's GREATEST and LEAST.
+            is_scalar = word in {"max", "min"} and _has_several_arguments(tokens[at + 1 :])
+            if not is_scalar:
+                return True
+    return False
+
+
+def _has_several_arguments(tokens: list[str]) -> bool:
+    """Return whether the call has them whose opening parenthesis is the first token."""
+    depth = 0
+    for token in tokens:
+        depth += _NESTING.get(token, 0)
+        if depth == 0:
+            break
+        if depth == 1 and token == ",":  # noqa: S105 - no password
             return True
     return False

@@ -13,7 +13,7 @@ from transactions import HOST, NAME, Item, main
 from django.apps import AppConfig, apps
 from django.db import OperationalError, connection, connections, models, transaction
 from django.db.models import Count, Exists, F, OuterRef, Subquery, Window
-from django.db.models.functions import RowNumber
+from django.db.models.functions import Greatest, RowNumber
 
 import dqlite
 from dqlite.django.reads import reading
@@ -95,6 +95,8 @@ def queries_lock_their_rows():
         (Book.objects.filter(name__in=["a", "%s"]).values("id"), {}, "a"),
         (Book.objects.filter(name="b").values_list("name", "shelf__name", "name"), {}, "b top"),
         (Book.objects.annotate(id2=F("id") * -2).order_by("id2")[:1], {}, "c"),
+        (Book.objects.annotate(id2=Greatest("id", 2)).order_by("-id2")[:1], {}, "c"),
+        (Book.objects.filter(name="b").values(true=F("name")), {}, "b"),
         (Book.objects.order_by("-shelf__name", "id")[:1], {}, "b top"),
         (joined[:1], {}, "a low"),
         (joined[:1], {"of": ["self"]}, "a"),
