@@ -192,6 +192,37 @@ def test_mark_is_not_lost_beside_more_deleted_rows_than_a_probe_takes(db, is_in_
     assert db.values("log") == ["new"]
 
 
+def test_mark_is_not_lost_under_the_whole_lock_beside_a_waiting_holder(db):
+    db.conn.execute("INSERT INTO log VALUES (1, 'old')")
+    editor, worker = db.begin(add(1)), db.begin("DELETE FROM log")
+    waiting = db.start_waiting(worker.execute, add(1), behind=editor)
+    editor.execute("PRAGMA dqlite_write_lock")
+    editor.execute("INSERT INTO log VALUES (1, 'new') ON CONFLICT DO NOTHING")
+    editor.commit()
+
+    with pytest.raises(dqlite.BusyError, match="deadlock"):
+        waiting.result()
+    assert db.values("log") == ["old"]
+
+
+@pytest.mark.long
+def test_wait_for_the_whole_lock_behind_a_slow_holder_lets_others_pass(db):
+    slow, whole = db.begin(add(1)), db.connect()
+    begun = db.start_waiting(whole.execute, "BEGIN IMMEDIATE", behind=slow)
+    passed = db.begin(add(2))
+
+    # The next transaction of the slow client waits again, so the whole lock does not starve.
+    slow.commit()
+    slow.execute(BEGIN)
+    late = db.start_waiting(slow.execute, add(3), behind=whole)
+    passed.commit()
+    begun.result()
+    assert db.values(conn=whole) == [11, 21, 30]
+
+    whole.commit()
+    late.result()
+
+
 @pytest.mark.long
 def test_transaction_that_mostly_replays_takes_the_whole_lock(db):
     conn = db.begin(f"INSERT INTO log SELECT i, 0 FROM {numbers(1, 5000)}")

@@ -11,7 +11,8 @@
 //! | the first lock of a transaction | all older waits for the whole lock have ended |
 //!
 //! The last rule keeps a stream of transactions from starving the whole lock. It counts only older
-//! waits, so a stream of immediate transactions cannot starve the others either.
+//! waits, so a stream of immediate transactions cannot starve the others either. And it pauses
+//! for *slow* holders. One import and one write to a virtual table would otherwise stop all writers.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::mem;
@@ -120,6 +121,9 @@ pub(crate) struct Wait {
     /// When its statement has begun.
     pub(crate) since: Instant,
     pub(crate) thread: Thread,
+    /// The open transactions that have kept this wait for the whole lock from its goal for long.
+    /// They are noted only once, or a stream of slow transactions would starve it.
+    pub(crate) slow_holders: Option<Vec<LockOwner>>,
 }
 
 #[derive(Default)]
@@ -236,14 +240,15 @@ impl LockTable {
         let (other, kind) = match goal {
             Goal::Row(lock) => (self.conflicts(owner, lock).next()?.owner, ObstacleKind::Row),
             Goal::WholeLock | Goal::YieldingLock => {
-                (self.holder_that_can_go_on(owner)?, ObstacleKind::Holder)
+                let holder = self.holders_that_can_go_on(owner).next()?;
+                (holder, ObstacleKind::Holder)
             }
             // A provisional lock counts, too. A holder may wait for it, and the whole lock for
             // that holder.
             Goal::FirstLock if self.owners.contains_key(&owner) => return None,
             Goal::FirstLock => {
-                let is_older = |it: &&Wait| it.goal.is_whole_lock() && it.since < since;
-                let older = self.waits.iter().find(is_older)?;
+                let mut waits = self.waits.iter();
+                let older = waits.find(|it| it.since < since && self.stops_new_holders(it))?;
                 (older.owner, ObstacleKind::WholeLockRequest)
             }
         };
@@ -268,16 +273,22 @@ impl LockTable {
 
     /// An owner without locks waits for all holders, and so can never have a deadlock. A holder
     /// cannot do that: the others may be waiting for its rows, or for the whole lock as well.
-    fn holder_that_can_go_on(&self, owner: LockOwner) -> Option<LockOwner> {
-        let mut others = self.holders().filter(|it| *it != owner);
-        if !self.is_holder(owner) {
-            return others.next();
-        }
-
-        let wants_whole_lock = |other| {
+    fn holders_that_can_go_on(&self, owner: LockOwner) -> impl Iterator<Item = LockOwner> {
+        let wants_whole_lock = move |other| {
             other == owner || (self.wait_of(other)).is_some_and(|it| it.goal.is_whole_lock())
         };
-        others.find(|other| !self.leads_to(*other, wants_whole_lock))
+        let is_holder = self.is_holder(owner);
+        let is_stuck = move |other| is_holder && self.leads_to(other, wants_whole_lock);
+        self.holders()
+            .filter(move |it| *it != owner && !is_stuck(*it))
+    }
+
+    fn stops_new_holders(&self, wait: &Wait) -> bool {
+        let Some(slow) = &wait.slow_holders else {
+            return wait.goal.is_whole_lock();
+        };
+        let mut holders = self.holders_that_can_go_on(wait.owner);
+        !holders.any(|it| slow.contains(&it))
     }
 
     /// Returns true if `start` is an end, or if a chain of waits for rows leads from it to one.
@@ -355,6 +366,7 @@ impl LockTable {
             goal: Goal::Row(wanted),
             since,
             thread,
+            slow_holders: None,
         });
         Ok(())
     }
@@ -371,6 +383,16 @@ impl LockTable {
     pub(crate) fn begin_wait(&mut self, wait: Wait) {
         self.end_wait(wait.owner);
         self.waits.push(wait);
+    }
+
+    /// Lets new transactions pass the owner's wait for the whole lock, until its present obstacles
+    /// have ended. Only the first call for a wait counts.
+    pub(crate) fn note_slow_holders(&mut self, owner: LockOwner) {
+        let holders = self.holders_that_can_go_on(owner).collect();
+        let mut waits = self.waits.iter_mut();
+        if let Some(wait) = waits.find(|it| it.owner == owner && it.goal == Goal::WholeLock) {
+            wait.slow_holders.get_or_insert(holders);
+        }
     }
 
     pub(crate) fn end_wait(&mut self, owner: LockOwner) -> Option<Wait> {
@@ -402,6 +424,13 @@ impl LockTable {
 
         let kept = holdings.kept.split_off(mark.locks);
         let provisional = mem::take(&mut holdings.provisional);
+
+        // The next transaction of this connection is a new holder.
+        if holdings.kept.is_empty() {
+            for slow in self.waits.iter_mut().flat_map(|it| &mut it.slow_holders) {
+                slow.retain(|it| *it != owner);
+            }
+        }
         self.free(owner, &kept, &provisional);
     }
 
@@ -518,6 +547,7 @@ mod tests {
             goal: Goal::WholeLock,
             since,
             thread: thread::current(),
+            slow_holders: None,
         });
     }
 
@@ -633,5 +663,33 @@ mod tests {
         assert!(!waits(C, now));
         assert!(waits(C, later + Duration::from_secs(1)));
         assert!(!waits(A, later + Duration::from_secs(1)));
+    }
+
+    #[test]
+    fn first_lock_passes_a_request_of_the_whole_lock_only_while_a_slow_holder_goes_on() {
+        let (mut table, now) = (with_holders(&[(A, 1)]), Instant::now());
+        let waits = |table: &LockTable| {
+            let obstacle = table.obstacle(C, Goal::FirstLock, now + Duration::from_secs(1));
+            obstacle.is_some()
+        };
+        ask_for_whole_lock(&mut table, B, now);
+        table.note_slow_holders(B);
+        assert!(!waits(&table));
+
+        table.release_after(A, LockMark::default());
+        table.keep(A, &[row(1)], Vec::new());
+        table.note_slow_holders(B);
+        assert!(waits(&table));
+    }
+
+    #[test]
+    fn slow_holder_that_waits_for_the_requester_lets_nobody_pass() {
+        let (mut table, now) = (with_holders(&[(A, 1), (B, 2)]), Instant::now());
+        ask_for_whole_lock(&mut table, B, now);
+        table.note_slow_holders(B);
+
+        queue(&mut table, A, &[2]).unwrap();
+        let obstacle = table.obstacle(C, Goal::FirstLock, now + Duration::from_secs(1));
+        assert_eq!(obstacle.map(|it| it.owner), Some(B));
     }
 }
