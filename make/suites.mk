@@ -29,6 +29,12 @@ test-row-locks: build test-tools ## random transactions with row locks beside Po
 	DQLITE_ROW_LOCK_RUNS=$(RUNS) DQLITE_ROW_LOCK_SEED=$(SEED) $(STAGE) "row locks beside PostgreSQL" \
 	  $(BIN)/pytest --numprocesses 4 -rP python/tests/row_locks/test_beside_postgresql.py -k random
 
+.PHONY: test-replays
+test-replays: RUNS = 300
+test-replays: build test-tools ## random transactions that replay before each statement, beside SQLite; RUNS= and SEED= as above
+	DQLITE_REPLAY_RUNS=$(RUNS) DQLITE_ROW_LOCK_SEED=$(SEED) $(STAGE) "replays beside SQLite" \
+	  $(BIN)/pytest -rP python/tests/row_locks/test_beside_sqlite.py
+
 .PHONY: test-released
 test-released: test-tools debug-wheel ## the released commit's tests of its manual and of the drop-in packages, against a wheel of today
 	$(STAGE) "tests of $(RELEASED)" $(BIN)/python tools/test-released $(RELEASED) $(DEBUG_DIST)/*.whl
