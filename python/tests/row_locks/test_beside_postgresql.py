@@ -68,14 +68,13 @@ def comparison(server, postgresql):
     comparison.close()
 
 
-def test_scenarios_get_their_verdicts(comparison, server):
-    reports = []
-    for plan, expected in scenarios():
-        verdict, report = comparison.run(plan)
-        if verdict != expected:
-            reports.append(report)
+@pytest.mark.parametrize(
+    ("plan", "expected"), [pytest.param(*it, id=it[0].title) for it in scenarios()]
+)
+def test_scenario(comparison, server, plan, expected):
+    verdict, report = comparison.run(plan)
 
-    assert not reports, "\n".join(reports)
+    assert verdict == expected, report
     assert server.status()["totals"]["failed_replays"] == 0
 
 

@@ -5,10 +5,12 @@ from __future__ import annotations
 import contextlib
 import random
 import threading
+from concurrent import futures
 
 import pytest
 
 import dqlite
+from dqlite.testing import Cluster
 
 from .database import BEGIN, Database, add, numbers
 
@@ -75,6 +77,35 @@ def test_holder_that_outlasts_a_drain_has_no_lock_when_its_node_leads_again(db):
     with pytest.raises(dqlite.OperationalError):
         holder.commit()
     assert db.values() == [12, 20, 30]
+
+
+@pytest.mark.long
+def test_query_waits_for_the_commit_that_a_write_of_its_transaction_has_seen(tmp_path, until):
+    # With this latency, the leader outlasts the pause of its followers.
+    with (
+        Cluster(tmp_path, network_latency_ms=1000) as cluster,
+        contextlib.closing(Database(cluster.addresses, "app", until)) as db,
+    ):
+        leader = cluster.wait_for_leader()
+        first, second = db.begin(add(1)), db.begin()
+        waiting = db.start_waiting(second.execute, add(1), behind=first)
+
+        # The commit frees its row, and stays in flight.
+        followers = [cluster.pause(node) for node in cluster.nodes if node is not leader]
+        commit = db.start(first.commit)
+        waiting.result()
+
+        # After a statement that has failed half-way, the query needs a replay. A violated
+        # constraint would itself wait for the commit.
+        with pytest.raises(dqlite.DatabaseError, match="mismatch"):
+            second.execute("INSERT INTO t VALUES (4, 0), ('text', 0)")
+        query = db.start(db.values, "t", second)
+        futures.wait([query], timeout=0.3)
+
+        for node in followers:
+            cluster.resume(node)
+        commit.result()
+        assert query.result() == [12, 20, 30]
 
 
 def test_killed_leader_ends_holders_and_waiters(own_trio, until):
