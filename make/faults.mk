@@ -70,7 +70,7 @@ simulate-yielding: build-tests ## only the runs whose transactions yield the wri
 	  $(if $(SEED),,$(STAGE) "simulated yielding locks") $(SIMULATE) yielding_transactions_stay_serializable
 
 .PHONY: plant-faults
-plant-faults: build-tests ## puts faults into a copy of the source, one at a time, and shows the seed that finds each (slow); NAME= for one
+plant-faults: build-tests build test-tools ## puts faults into a copy of the source, one at a time, and shows the seed or test that finds each (slow); NAME= for one
 	DQLITE_SIM_SEEDS=$(or $(SEEDS),100000) tools/plant-faults $(NAME) -- $(SIMULATE_CLUSTER)
 
 .PHONY: poison
