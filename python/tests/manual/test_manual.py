@@ -23,7 +23,7 @@ from dqlite.testing import Cluster, free_addresses
 
 ROOT = Path(__file__).parents[3]
 # The examples of these guides are whole applications, and have tests of their own.
-APPLICATIONS = {ROOT / "docs/django.md", ROOT / "docs/tutorial.md"}
+APPLICATIONS = {ROOT / f"docs/{name}.md" for name in ("django", "from-postgresql", "tutorial")}
 PAGES = sorted(set(ROOT.glob("docs/**/*.md")) - APPLICATIONS)
 OTHER_READMES = [ROOT / "bench/README.md", ROOT / "examples/README.md"]
 DOCUMENTS = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *OTHER_READMES])
