@@ -353,6 +353,8 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
 
     def is_usable(self) -> bool:
         """Return True if the node still responds and is the leader."""
+        if self.connection is None:  # packages ask before they connect
+            return False
         if self._reads_locally():
             return not self._driver.closed  # it replaces a lost session itself
         try:

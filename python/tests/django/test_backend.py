@@ -174,6 +174,44 @@ assert new.settings_dict["ENGINE"] == "dqlite.django.sqlite3"
     subprocess.run([sys.executable, "-c", program], timeout=50, check=True)
 
 
+def test_connection_that_is_not_open_is_not_usable() -> None:
+    program = """
+from django.conf import settings
+settings.configure(DATABASES={"default": {"ENGINE": "dqlite.django.sqlite3", "NAME": "app"}})
+from django.db import connection
+assert connection.is_usable() is False
+"""
+    subprocess.run([sys.executable, "-c", program], timeout=50, check=True)
+
+
+def test_backup_that_would_copy_a_file_is_refused() -> None:
+    program = """
+import django
+from django.conf import settings
+from django.core.checks import run_checks
+from django.db import connection
+
+ours, file = "dqlite.django.sqlite3", "django.db.backends.sqlite3"
+engines = {"default": ours, "file": file}
+settings.configure(DATABASES={name: {"ENGINE": it, "NAME": "app"} for name, it in engines.items()})
+django.setup()
+connection.vendor  # loads the backend, as any model does
+
+def errors(by_alias, by_engine):
+    settings.DBBACKUP_CONNECTORS = {name: {"CONNECTOR": it} for name, it in by_alias.items()}
+    settings.DBBACKUP_CONNECTOR_MAPPING = by_engine
+    return [it.id for it in run_checks() if it.is_serious()]
+
+copies, dumps = "dbbackup.db.sqlite.SqliteCPConnector", "dbbackup.db.sqlite.SqliteConnector"
+assert run_checks() == []
+assert errors({"default": copies}, {}) == ["dqlite.E002"]
+assert errors({}, {ours: copies}) == ["dqlite.E002"]
+assert errors({"default": dumps}, {ours: copies}) == []
+assert errors({"file": copies}, {file: copies}) == []
+"""
+    subprocess.run([sys.executable, "-c", program], timeout=50, check=True)
+
+
 def test_foreign_tables_are_not_emptied_without_consent(
     server: dqlite.Node, database: str, tmp_path: Path
 ) -> None:

@@ -1,5 +1,5 @@
 # pyright: basic
-"""What ``manage.py check --deploy`` says about the settings of this backend."""
+"""What ``manage.py check`` says about the settings of this backend."""
 
 from __future__ import annotations
 
@@ -14,11 +14,38 @@ from dqlite.django._settings import Settings, embedding_of, is_embedded, options
 from dqlite.django._settings.server import databases, is_ours
 
 _MEMBERS_FOR_FAILOVER: Final = 3
+_FILE_COPIER: Final = "dbbackup.db.sqlite.SqliteCPConnector"
 
 
 def install() -> None:
     """Register the checks. Call this once."""
+    checks.register(check_backups)
     checks.register(check_deployment, deploy=True)
+
+
+def check_backups(**_: Any) -> list[checks.CheckMessage]:
+    """Return an error for each database that django-dbbackup would copy as a file.
+
+    That connector never uses the connection, so no query could refuse it. If the project's old
+    file of SQLite still has that name, each backup would be that file, and would report success.
+    """
+    return [
+        checks.Error(
+            f"django-dbbackup would copy a file in place of DATABASES[{alias!r}], but that "
+            "database is no file. Its backups would lack your data, and a restore would not "
+            "change it.",
+            hint=f"Remove {_FILE_COPIER} from DBBACKUP_CONNECTORS and DBBACKUP_CONNECTOR_MAPPING.",
+            id="dqlite.E002",
+        )
+        for alias in databases()
+        if _backup_connector(alias) == _FILE_COPIER and is_ours(alias)
+    ]
+
+
+def _backup_connector(alias: str) -> str | None:
+    by_alias = getattr(project, "DBBACKUP_CONNECTORS", {})
+    by_engine = getattr(project, "DBBACKUP_CONNECTOR_MAPPING", None) or {}
+    return by_alias.get(alias, {}).get("CONNECTOR", by_engine.get(databases()[alias]["ENGINE"]))
 
 
 def check_deployment(**_: Any) -> list[checks.CheckMessage]:
