@@ -1,6 +1,7 @@
 """`dqlite_copy` from PostgreSQL to one node and back, beside `dumpdata` and `loaddata`.
 
-It reports the CPU time and the peak memory of each command's own process.
+The table has the CPU time and the peak memory of each command's own process. The line of each
+command also has its wall time.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import time
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -74,7 +76,7 @@ class Cost(NamedTuple):
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rows", type=int, default=1_000_000)
-    parser.add_argument("--dumped-rows", type=int, default=50_000, help="scaled to --rows")
+    parser.add_argument("--dumped-rows", type=int, default=20_000, help="scaled to --rows")
     parser.add_argument("--executable", type=Path, default=ROOT / "python/dqlite/_bin/dqlite")
     parser.add_argument("--postgres", type=Path, default=Path("/usr/lib/postgresql/15/bin"))
     given = parser.parse_args()
@@ -155,7 +157,7 @@ class Project:
         command = [sys.executable, "-m", "django", *arguments]
         own = {"DJANGO_SETTINGS_MODULE": "settings", "DATABASES": json.dumps(databases)}
 
-        quiet = subprocess.DEVNULL
+        quiet, start = subprocess.DEVNULL, time.monotonic()
         with subprocess.Popen(command, cwd=self.folder, env=os.environ | own, stdout=quiet) as run:
             _, status, usage = os.wait4(run.pid, 0)
         if status:
@@ -163,7 +165,8 @@ class Project:
             raise SystemExit(message)
 
         cost = Cost(usage.ru_utime + usage.ru_stime, usage.ru_maxrss >> 10)
-        print(*arguments, f"{cost.seconds:.1f} s", f"{cost.mebibytes} MiB", flush=True)
+        times = f"{time.monotonic() - start:.1f} s, CPU {cost.seconds:.1f} s"
+        print(f"{' '.join(arguments)}: {times}, {cost.mebibytes} MiB", flush=True)
         return cost
 
 

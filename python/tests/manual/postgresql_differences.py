@@ -235,7 +235,7 @@ def _():
 @row("`AlterField`, on a table with an index or trigger of `RunSQL`", postgresql=[2], here=[0])
 def _():
     table = new_table(name=models.CharField(max_length=5))
-    name = table._meta.db_table
+    name = table._meta.db_table  # noqa: SLF001 - documented
     raw(f"CREATE INDEX mine ON {name} (name)")
     if IS_POSTGRESQL:
         action = "EXECUTE FUNCTION suppress_redundant_updates_trigger()"
@@ -250,7 +250,7 @@ def _():
     longer = models.CharField(max_length=9)
     longer.set_attributes_from_name("name")
     with connection.schema_editor() as editor:
-        editor.alter_field(table, table._meta.get_field("name"), longer)
+        editor.alter_field(table, table._meta.get_field("name"), longer)  # noqa: SLF001
     yield lambda: raw(count)
 
 
