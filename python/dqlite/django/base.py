@@ -65,10 +65,10 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     data_types: ClassVar[Any] = {
         **sqlite.DatabaseWrapper.data_types,
         # Upstream servers return wrong values for NULL in columns declared BOOLEAN, DATE or
-        # DATETIME.
+        # DATETIME. The lower case tells an import that the times are not SQLAlchemy's.
         "BooleanField": "BOOL",
         "DateField": "DATE_CHAR",
-        "DateTimeField": "DATETIME_CHAR",
+        "DateTimeField": "datetime_char",
     }
     Database = dbapi
     client_class = DatabaseClient

@@ -133,8 +133,11 @@ impl ColumnType {
         let kind = Kind::of(declared)?;
         // Beside Django, only the dialect `dqlite://` declares these. It stores offsets, too.
         let is_of_dialect = matches!(declared, "DATETIME_CHAR" | "TIMESTAMP_CHAR");
+        // Only our backend for Django declares the first one.
+        let is_of_django = declared == "datetime_char"
+            || (migrations.of_django && DJANGO_TYPES.contains(&declared));
 
-        let (program, keeps_offsets) = if migrations.of_django && DJANGO_TYPES.contains(&declared) {
+        let (program, keeps_offsets) = if is_of_django {
             (Program::Django, false)
         } else if migrations.of_alembic || is_of_dialect {
             (Program::SqlAlchemy, is_of_dialect)
