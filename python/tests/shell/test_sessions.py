@@ -57,6 +57,25 @@ def page(node, path):
         return answer.read().decode()
 
 
+def test_holder_of_a_wanted_row_is_listed_first(node, session, run, threads):
+    with (
+        node.connect("app", name="import") as holder,
+        node.connect("app", name="shop", busy_timeout=3600) as writer,
+    ):
+        holder.execute("INSERT INTO t VALUES (1)")
+        with holder.transaction("read_committed"):
+            holder.execute("UPDATE t SET x = 2")
+            write = threads.submit(writer.execute, "UPDATE t SET x = 3")
+            session("shop", waits_for=session("import").id)
+
+            holder.execute("SELECT 1")  # the waiter has now been in its state for longer
+            _header, first, *_others = run("sessions", node.address).stdout.splitlines()
+        write.result()
+
+    assert " import " in first
+    assert " holds rows " in first
+
+
 def test_blocked_cluster_names_the_holder_until_it_is_killed(node, session, run, threads, until):
     with (
         node.connect("app", name="reports") as holder,

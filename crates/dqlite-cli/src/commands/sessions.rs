@@ -1,5 +1,6 @@
 //! `dqlite sessions`, `dqlite statements`, `dqlite cancel` and `dqlite kill`.
 
+use std::collections::HashSet;
 use std::io::{self, Write as _};
 use std::time::Duration;
 
@@ -55,7 +56,9 @@ impl Sessions {
         } else {
             let header = "id node peer credential application database state for transaction lock \
                           progress statement";
-            let rows: Vec<_> = sessions.iter().map(session_row).collect();
+            let awaited: HashSet<u64> = sessions.iter().filter_map(|it| it.waits_for).collect();
+            let row = |it: &SessionInfo| session_row(it, awaited.contains(&it.id));
+            let rows: Vec<_> = sessions.iter().map(row).collect();
             print_table(&header.split(' ').collect::<Vec<_>>(), &rows)?;
         }
         Ok(ExitStatus::Success)
@@ -118,9 +121,10 @@ impl OneSession {
     }
 }
 
-fn session_row(it: &SessionInfo) -> Vec<String> {
+fn session_row(it: &SessionInfo, is_awaited: bool) -> Vec<String> {
     let lock = match it.waits_for {
         _ if it.holds_lock => Some("holds".to_owned()),
+        None if is_awaited => Some("holds rows".to_owned()),
         Some(0) => Some("waits".to_owned()),
         holder => holder.map(|id| format!("waits for {id}")),
     };

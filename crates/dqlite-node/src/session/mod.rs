@@ -241,7 +241,7 @@ impl<'a> Session<'a> {
             failure
         };
         let mut failure = self.name_lock_holder(failure);
-        if had_transaction && failure == failures::not_leader() {
+        if had_transaction && failure == not_leader() {
             failure = failures::not_leader_in_transaction();
         }
         let failure = failures::blame_disk(failure, self.executor.replica);

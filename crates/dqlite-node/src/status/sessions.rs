@@ -1,6 +1,6 @@
 //! Lists the sessions of a node, finds those that block writers, and ends them for an operator.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Shutdown;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -124,7 +124,7 @@ impl Sessions {
         }
     }
 
-    /// The holders of write locks come first, and then the sessions that have been busy longest.
+    /// The sessions at which waits end come first, and then those that have been busy longest.
     pub(crate) fn list(&self) -> Vec<SessionInfo> {
         let mut sessions = self.snapshot();
         sessions.retain(|session| !session.is_probe());
@@ -141,7 +141,11 @@ impl Sessions {
             info.waits_for = session.row_blocker(&sessions).or(info.waits_for);
         }
 
-        list.sort_by_key(|it| std::cmp::Reverse((it.holds_lock, it.state != "idle", it.state_age)));
+        let awaited: BTreeSet<u64> = list.iter().filter_map(|it| it.waits_for).collect();
+        list.sort_by_key(|it| {
+            let is_cause = it.holds_lock || (it.waits_for.is_none() && awaited.contains(&it.id));
+            std::cmp::Reverse((is_cause, it.state != "idle", it.state_age))
+        });
         list
     }
 

@@ -246,7 +246,12 @@ function moment(text, now) {
 
 function showSessions({ sessions, session_count, statements, application_statements, left_out }) {
   const missing = () => left_out.map(one => note(`${one.address} is left out: ${one.reason}`, "warn"));
-  const lock = one => one.holds_lock ? "holds the write lock" : one.waits_for != null ? `waits for ${one.waits_for || "the write lock"}` : "";
+  const awaited = new Set(sessions.map(one => one.waits_for));
+  const lock = one => {
+    if (one.holds_lock) return "holds the write lock";
+    if (one.waits_for != null) return `waits for ${one.waits_for || "the write lock"}`;
+    return awaited.has(one.id) ? "holds rows" : "";
+  };
   const progress = ({ written_bytes, replicated_bytes }) => {
     if (!(written_bytes >= 1 << 20)) return "";
     return replicated_bytes == null ? `${bytes(written_bytes)} written` : `committing, ${Math.floor(100 * replicated_bytes / written_bytes)}% of ${bytes(written_bytes)}`;
