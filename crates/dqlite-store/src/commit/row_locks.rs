@@ -20,13 +20,15 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::Thread;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::invariant::invariant;
 use crate::value::StoredValue;
 
 /// The capacity that an empty table keeps.
 const KEPT_GRANTS: usize = 256;
+/// A holder is slow once others have waited for it this long, also with several attempts.
+const SLOW_HOLDER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A connection, or an operation on a whole database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -121,8 +123,8 @@ pub(crate) struct Wait {
     /// When its statement has begun.
     pub(crate) since: Instant,
     pub(crate) thread: Thread,
-    /// The open transactions that have kept this wait for the whole lock from its goal for long.
-    /// They are noted only once, or a stream of slow transactions would starve it.
+    /// New transactions pass a wait for the whole lock while one of these can go on. They are
+    /// noted only once, or a stream of slow transactions would starve the wait.
     pub(crate) slow_holders: Option<Vec<LockOwner>>,
 }
 
@@ -240,7 +242,9 @@ impl LockTable {
         let (other, kind) = match goal {
             Goal::Row(lock) => (self.conflicts(owner, lock).next()?.owner, ObstacleKind::Row),
             Goal::WholeLock | Goal::YieldingLock => {
-                let holder = self.holders_that_can_go_on(owner).next()?;
+                // The status then names an import, and not a sale that passes by.
+                let holders = self.holders_that_can_go_on(owner);
+                let holder = holders.max_by_key(|it| self.blocked_for(*it))?;
                 (holder, ObstacleKind::Holder)
             }
             // A provisional lock counts, too. A holder may wait for it, and the whole lock for
@@ -264,6 +268,10 @@ impl LockTable {
     /// From the first to the last time at which another owner has waited for this one.
     pub(crate) fn blocked(&self, owner: LockOwner) -> Option<Range<Instant>> {
         self.owners.get(&owner)?.blocked.clone()
+    }
+
+    fn blocked_for(&self, owner: LockOwner) -> Duration {
+        self.blocked(owner).map_or_default(|it| it.end - it.start)
     }
 
     fn conflicts(&self, owner: LockOwner, lock: RowLock) -> impl Iterator<Item = &Grant> {
@@ -385,16 +393,6 @@ impl LockTable {
         self.waits.push(wait);
     }
 
-    /// Lets new transactions pass the owner's wait for the whole lock, until its present obstacles
-    /// have ended. Only the first call for a wait counts.
-    pub(crate) fn note_slow_holders(&mut self, owner: LockOwner) {
-        let holders = self.holders_that_can_go_on(owner).collect();
-        let mut waits = self.waits.iter_mut();
-        if let Some(wait) = waits.find(|it| it.owner == owner && it.goal == Goal::WholeLock) {
-            wait.slow_holders.get_or_insert(holders);
-        }
-    }
-
     pub(crate) fn end_wait(&mut self, owner: LockOwner) -> Option<Wait> {
         let place = self.waits.iter().position(|it| it.owner == owner)?;
         Some(self.waits.remove(place))
@@ -408,10 +406,30 @@ impl LockTable {
             Some(Goal::FirstLock) | None => return,
         };
 
-        for blocker in blockers {
-            if let Some(holdings) = self.owners.get_mut(&blocker).filter(|_| blocker != owner) {
-                holdings.blocked.get_or_insert(now..now).end = now;
+        for blocker in blockers.into_iter().filter(|it| *it != owner) {
+            // A holder that waits itself is not the cause. Its time begins when it can go on.
+            let is_waiting = self.wait_of(blocker).is_some();
+            match self.owners.get_mut(&blocker) {
+                Some(holdings) if is_waiting => holdings.blocked = None,
+                Some(holdings) => holdings.blocked.get_or_insert(now..now).end = now,
+                None => {}
             }
+        }
+        self.note_slow_holders(owner);
+    }
+
+    fn note_slow_holders(&mut self, owner: LockOwner) {
+        let is_unnoted = |it: &Wait| {
+            it.owner == owner && it.goal == Goal::WholeLock && it.slow_holders.is_none()
+        };
+        let Some(place) = self.waits.iter().position(is_unnoted) else {
+            return;
+        };
+
+        let mut slow: Vec<_> = self.holders_that_can_go_on(owner).collect();
+        slow.retain(|it| self.blocked_for(*it) >= SLOW_HOLDER_TIMEOUT);
+        if !slow.is_empty() {
+            self.waits[place].slow_holders = Some(slow);
         }
     }
 
@@ -515,7 +533,6 @@ impl Grant {
 #[cfg(test)]
 mod tests {
     use std::thread;
-    use std::time::Duration;
 
     use super::LockMode::{KeyShare, NoKeyUpdate, Share, Update};
     use super::*;
@@ -549,6 +566,11 @@ mod tests {
             thread: thread::current(),
             slow_holders: None,
         });
+    }
+
+    fn wait_long(table: &mut LockTable, owner: LockOwner, since: Instant) {
+        table.note_wait(owner, since);
+        table.note_wait(owner, since + SLOW_HOLDER_TIMEOUT);
     }
 
     fn waits_for(table: &LockTable, owner: LockOwner) -> Option<LockOwner> {
@@ -673,12 +695,17 @@ mod tests {
             obstacle.is_some()
         };
         ask_for_whole_lock(&mut table, B, now);
-        table.note_slow_holders(B);
+        wait_long(&mut table, B, now);
+        assert!(!waits(&table));
+
+        // Another attempt stops nobody again.
+        ask_for_whole_lock(&mut table, B, now);
+        table.note_wait(B, now + SLOW_HOLDER_TIMEOUT);
         assert!(!waits(&table));
 
         table.release_after(A, LockMark::default());
         table.keep(A, &[row(1)], Vec::new());
-        table.note_slow_holders(B);
+        wait_long(&mut table, B, now);
         assert!(waits(&table));
     }
 
@@ -686,10 +713,21 @@ mod tests {
     fn slow_holder_that_waits_for_the_requester_lets_nobody_pass() {
         let (mut table, now) = (with_holders(&[(A, 1), (B, 2)]), Instant::now());
         ask_for_whole_lock(&mut table, B, now);
-        table.note_slow_holders(B);
+        wait_long(&mut table, B, now);
 
         queue(&mut table, A, &[2]).unwrap();
         let obstacle = table.obstacle(C, Goal::FirstLock, now + Duration::from_secs(1));
         assert_eq!(obstacle.map(|it| it.owner), Some(B));
+    }
+
+    #[test]
+    fn holder_that_waits_itself_is_not_the_cause_of_a_wait() {
+        let (mut table, now) = (with_holders(&[(A, 1), (B, 2)]), Instant::now());
+        queue(&mut table, B, &[1]).unwrap();
+        ask_for_whole_lock(&mut table, C, now);
+        wait_long(&mut table, C, now);
+
+        assert_eq!(table.blocked(B), None);
+        assert_eq!(waits_for(&table, C), Some(A));
     }
 }

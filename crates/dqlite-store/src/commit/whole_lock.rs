@@ -23,9 +23,6 @@ use crate::sync::lock;
 
 /// A waiter looks for an interrupt this often.
 const INTERRUPT_INTERVAL: Duration = Duration::from_millis(50);
-/// A wait for the whole lock keeps new transactions waiting this long. A holder that is still open
-/// then counts as slow.
-const SLOW_HOLDER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A statement that may wait.
 pub(crate) struct Waiter<'a> {
@@ -171,10 +168,6 @@ impl WriteLock {
     fn wait_for_goal(&self, waiter: &Waiter<'_>) -> Result<(), GaveUp> {
         let start = Instant::now();
         let waited = loop {
-            if waiter.wait.start.elapsed() >= SLOW_HOLDER_TIMEOUT {
-                self.change_rows(|rows| rows.note_slow_holders(waiter.owner));
-            }
-
             let mut rows = lock(&self.rows);
             let Some(obstacle) = rows.obstacle_of(waiter.owner) else {
                 break Ok(());
