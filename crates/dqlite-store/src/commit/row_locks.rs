@@ -12,7 +12,7 @@
 //!
 //! The last rule keeps a stream of transactions from starving the whole lock. It counts only older
 //! waits, so a stream of immediate transactions cannot starve the others either. And it pauses
-//! for *slow* holders. One import and one write to a virtual table would otherwise stop all writers.
+//! for *slow* holders. Else one import and one write to a virtual table would stop all writers.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::mem;
