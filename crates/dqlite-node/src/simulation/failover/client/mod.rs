@@ -380,12 +380,12 @@ impl World {
 
     fn route(&mut self, client: &mut Client) {
         let kind = client.kind();
-        let (Some(_), Some(leader)) = (client.near_server, &mut client.leader) else {
+        let (Some(_), Some(leader)) = (client.near_server, &client.leader) else {
             return self.send_to_leader(client);
         };
-        let sessions = match &mut client.near {
-            Some(near) if client.is_near => Sessions::of(&mut near.session, Some(&leader.session)),
-            _ => Sessions::of(&mut leader.session, None),
+        let sessions = match &client.near {
+            Some(near) if client.is_near => Sessions::of(&near.session, Some(&leader.session)),
+            _ => Sessions::of(&leader.session, None),
         };
 
         let sql = client.task.as_ref().expect("a task runs").sql();
