@@ -162,6 +162,12 @@ def _():
     yield ITEMS.alias(total=models.functions.Round(total, 2)).filter(total=Decimal("0.30")).count
 
 
+@row("a decimal from an aggregate or a `Subquery`", postgresql=["23.10"], here=["23.1000000000000"])
+def _():
+    add("price", Decimal("23.10"))
+    yield lambda: str(ITEMS.aggregate(total=models.Sum("price"))["total"])
+
+
 @row('`F("price") / 2` for a price of 5.00', postgresql=[2.5, 2.5], here=[2, 2.5])
 def _():
     add("price", Decimal("5.00"))
