@@ -14,6 +14,7 @@
 //! waits, so a stream of immediate transactions cannot starve the others either. And it pauses
 //! for *slow* holders. Else one import and one write to a virtual table would stop all writers.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::mem;
 use std::ops::Range;
@@ -244,7 +245,7 @@ impl LockTable {
             Goal::WholeLock | Goal::YieldingLock => {
                 // The status then names an import, and not a sale that passes by.
                 let holders = self.holders_that_can_go_on(owner);
-                let holder = holders.max_by_key(|it| self.blocked_for(*it))?;
+                let holder = holders.min_by_key(|it| Reverse(self.blocked_for(*it)))?;
                 (holder, ObstacleKind::Holder)
             }
             // A provisional lock counts, too. A holder may wait for it, and the whole lock for
