@@ -21,6 +21,7 @@ WRONG = "wrong"
 NEWEST_ROWS = "a statement sees the newest rows after its wait"
 EARLY_ERROR = "an error comes before a wait"
 
+COMMIT = Sql.parse("COMMIT")
 ROLLBACK = Sql.parse("ROLLBACK")
 
 
@@ -109,7 +110,12 @@ def compare_results(postgresql, workload, ends, rows):
             continue
         detail = f"{end.client} {end.sql.sqlite}: {end.result}, not {expected or 'a wait'}"
 
-        if not expected and end.result == VIOLATION and fails_alone(postgresql, end):
+        victim = coming_victim(ends[number:]) if workload.takes_whole_lock else None
+        if not expected and victim:
+            rest = [*ends[:number], victim, *(it for it in ends[number:] if it is not victim)]
+            return compare_results(postgresql, workload, rest, rows)
+
+        if not expected and waits_in_vain(postgresql, end):
             # That question has ended the other transactions. Begin again without this statement.
             instead = [end._replace(sql=ROLLBACK, result=None)] if end.sql.ends_transaction else []
             rest = [*ends[:number], *instead, *ends[number + 1 :]]
@@ -124,13 +130,33 @@ def compare_results(postgresql, workload, ends, rows):
     return None
 
 
-def fails_alone(postgresql, end):
-    """Return whether a waiting statement violates a constraint once all others have rolled back."""
+def coming_victim(ends):
+    """Return the deadlock of a client that waits during the first of these statements.
+
+    The owner of the whole lock can make a waiter's locks void, who learns of that only later.
+    """
+    for client in CLIENTS:
+        following = next((it for it in ends if it.client == client), None)
+        if ends[0].is_beside_waiter and following and following.result == DEADLOCK:
+            return following
+    return None
+
+
+def waits_in_vain(postgresql, end):
+    """Return whether a waiting statement has no effect for a reason that needs no wait."""
+    if end.result == VIOLATION:
+        decision = ROLLBACK
+    elif end.result == 0 and end.sql.sqlite.endswith("DO NOTHING"):
+        # After a rollback, it would also ignore a duplicate that another client has deleted.
+        decision = COMMIT
+    else:
+        return False
+
     results = {}
     for other in CLIENTS:
         if other != end.client:
-            results |= postgresql.step(other, ROLLBACK)
-    return results.get(end.client) == VIOLATION
+            results |= postgresql.step(other, decision)
+    return results.get(end.client) == end.result
 
 
 def reason_not_to_judge(workload, earlier, end, *, has_waited):
@@ -140,7 +166,9 @@ def reason_not_to_judge(workload, earlier, end, *, has_waited):
     others = [it.sql.sqlite for it in earlier if it.client != end.client]
 
     updates = sum(it.startswith("UPDATE child") for it in own)
-    if has_waited and updates > 1 and text.startswith(("COMMIT", "UPDATE child")):
+    takes_parent = updates > 1 and text.startswith(("COMMIT", "UPDATE child"))
+    meets_parent = sum(it.startswith("UPDATE child") for it in others) > 1 and "JOIN parent" in text
+    if has_waited and (takes_parent or meets_parent):
         return "PostgreSQL locks the parent of a row that is updated twice"
 
     if end.is_beside_waiter and re.search("NOWAIT|SKIP LOCKED", text):
