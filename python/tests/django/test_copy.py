@@ -15,6 +15,7 @@ import dqlite
 pytestmark = [pytest.mark.long, pytest.mark.needs("postgres")]
 
 PROJECT = Path(__file__).parent / "project" / "moving"
+FLUSH_BACK = "call_command('flush', database='back', interactive=False)"
 
 
 def start(*arguments, **databases):
@@ -47,6 +48,17 @@ class Project:
         self.old, self.back = postgresql.connect(old["NAME"]), postgresql.connect(back["NAME"])
         self.process = start("copies.py", **self.databases)
 
+    def ending_transactions(self):
+        """Return code that ends the node's sessions that have a transaction."""
+        address = self.databases["default"]["HOST"]
+        command = [sys.executable, "-m", "dqlite", "kill", address]
+        return (
+            "import dqlite, subprocess\n"
+            f"for it in dqlite.Client({address!r}).sessions():\n"
+            "    if it.database == 'moved' and it.transaction_age is not None:\n"
+            f"        subprocess.check_output([*{command!r}, str(it.id)])"
+        )
+
     def copy(self, aliases, **code_at_output):
         print(json.dumps([aliases.split(), code_at_output]), file=self.process.stdin, flush=True)
         return self.process.stdout.readline()
@@ -73,6 +85,16 @@ def refuses_notes(project, target, aliases):
     assert "which is not copied, but refers to" in project.copy(aliases)
     assert target.execute("DELETE FROM notes").rowcount == 1
     target.execute("DROP TABLE notes")
+
+
+def names_table_without_snapshot(project, aliases):
+    """The source ends a snapshot that is idle during a long comparison."""
+    before = project.ours.fetchval("SELECT name FROM store_thing WHERE id = 1400")
+    project.ours.execute("UPDATE store_thing SET name = ? WHERE id = 1400", ["x" + " " * 10])
+
+    output = project.copy(aliases, Comparing=project.ending_transactions())
+    assert "the comparison has failed: a row of store_thing" in output
+    project.ours.execute("UPDATE store_thing SET name = ? WHERE id = 1400", [before])
 
 
 def test_data_moves_in_and_back_and_a_failed_run_changes_nothing(project):
@@ -124,6 +146,7 @@ def test_data_moves_in_and_back_and_a_failed_run_changes_nothing(project):
         assert back.execute("SELECT count(*) FROM store_thing").fetchone() == (0,)
         ours.execute(f"UPDATE store_thing SET {column} = ? WHERE id = 1400", [before])
 
+    names_table_without_snapshot(project, moving_back)
     refuses_changed_row(project, back, moving_back)
     refuses_notes(project, back, moving_back)
 
@@ -138,9 +161,9 @@ def test_data_moves_in_and_back_and_a_failed_run_changes_nothing(project):
     assert back.execute("SELECT to_regclass('_dqlite_migrated')").fetchone() == (None,)
 
     # After a rehearsal, the advice leads to the next copy. `flush` skips the unmanaged table.
-    flush = "call_command('flush', database='back', interactive=False)"
-    refusal = project.copy(moving_back, Checking=flush)
+    refusal = project.copy(moving_back, Checking=FLUSH_BACK)
     assert "may be yours, in store_log." in refusal
     assert "flush --database back`, and then delete the rows of store_log" in refusal
     back.execute("DELETE FROM store_log")
-    assert "'back' has the rows that 'default' had" in project.copy(moving_back)
+    ending = project.ending_transactions()
+    assert "'back' has the rows that 'default' had" in project.copy(moving_back, Comparing=ending)

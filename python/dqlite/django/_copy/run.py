@@ -157,9 +157,15 @@ def _compare(old: Table, expected: Checksum, new: Table, progress: _Progress) ->
         found.add(new, rows)
         progress.add(new, len(rows))
 
-    if found.sums != expected.sums:
-        text = (
-            f"the comparison has failed: {difference(old, expected, new, found)}. Look in the "
-            "source for a value that does not fit its field"
-        )
-        raise CommandError(text)
+    if found.sums == expected.sums:
+        return
+
+    try:
+        cause = difference(old, expected, new, found)
+    except Error as error:  # the source ends a snapshot that has been idle for minutes
+        cause = f"a row of {new.name} has other values, and the search for it has failed: {error}"
+    text = (
+        f"the comparison has failed: {cause}. Look in the source for a value that does not fit its "
+        "field"
+    )
+    raise CommandError(text)
