@@ -3,7 +3,8 @@
 use std::str::FromStr;
 
 use jiff::SignedDuration;
-use jiff::civil::{Date, DateTime, datetime};
+use jiff::civil::{Date, DateTime, Time, datetime};
+use jiff::fmt::temporal::DateTimePrinter;
 
 /// In microseconds.
 pub(super) const SECOND: i64 = 1_000_000;
@@ -28,32 +29,46 @@ impl Moment {
 
     /// Reads `YYYY-MM-DD`, which a blank or `T` and a time may follow.
     pub(super) fn parse(text: &str) -> Option<Self> {
-        let (date, time) = text.split_once([' ', 'T']).unwrap_or((text, "00:00"));
-
-        let mut fields = date.splitn(3, '-');
-        let year = number(fields.next()?)?;
-        let (month, day) = (number(fields.next()?)?, number(fields.next()?)?);
+        let mut fields = Fields(text.as_bytes());
+        let year = fields.number()?;
+        let month = fields.after(b"-")?.number()?;
+        let day = fields.after(b"-")?.number()?;
 
         let midnight = Self::of_date(year, month, day)?;
-        Self::new(midnight.microseconds() + Self::parse_time(time)?.microseconds())
+        if fields.0.is_empty() {
+            return Some(midnight);
+        }
+        midnight.at(fields.after(b" T")?)
     }
 
     /// Reads `HH:MM[:SS[.ffffff]]` as a time of the first day of 1970. An offset is ignored.
     pub(super) fn parse_time(text: &str) -> Option<Self> {
-        let time = text.split(['+', '-', 'Z']).next()?;
-        let (time, fraction) = time.split_once('.').unwrap_or((time, ""));
+        Self(EPOCH).at(&mut Fields(text.as_bytes()))
+    }
 
-        let mut fields = time.splitn(3, ':').map(number::<i64>);
-        let (hour, minute) = (fields.next()??, fields.next()??);
-        let second = fields.next().unwrap_or(Some(0))?;
+    /// This day at the time that the fields have.
+    fn at(self, fields: &mut Fields<'_>) -> Option<Self> {
+        let hour = fields.number()?;
+        let minute = fields.after(b":")?.number()?;
+        let second = fields.after(b":").map_or(Some(0), Fields::number)?;
+        let fraction = fields.after(b".").map_or_default(Fields::digits);
+        if fraction.len() < 6 && !fields.0.is_empty() {
+            fields.after(b"+-Z")?;
+        }
+
         // The fraction is cut or filled to six digits, so `.5` is 500,000 microseconds.
-        let fraction = number::<i64>(&format!("{fraction:0<6.6}"))?;
+        let digits = fraction.iter().chain(b"000000").take(6);
+        let nanoseconds = 1000 * digits.fold(0, |sum, digit| sum * 10 + i32::from(digit - b'0'));
 
         // A leap second counts as the first one of the next minute.
-        if hour >= 24 || minute >= 60 || second > 60 {
-            return None;
+        let is_leap = second == 60;
+        let time = Time::new(hour, minute, second - i8::from(is_leap), nanoseconds).ok()?;
+        let moment = Self(self.0.date().to_datetime(time));
+        if is_leap {
+            Self::new(moment.microseconds() + SECOND)
+        } else {
+            Some(moment)
         }
-        Self::new(hour * HOUR + minute * MINUTE + second * SECOND + fraction)
     }
 
     fn of_date(year: i16, month: i8, day: i8) -> Option<Self> {
@@ -111,20 +126,23 @@ impl Moment {
     }
 
     pub(super) fn text(self) -> String {
-        format!("{} {}", self.date_text(), self.time_text())
+        self.printer().datetime_to_string(&self.0)
     }
 
     pub(super) fn date_text(self) -> String {
-        let (year, month, day) = (self.0.year(), self.0.month(), self.0.day());
-        format!("{year:04}-{month:02}-{day:02}")
+        self.printer().date_to_string(&self.0.date())
     }
 
     pub(super) fn time_text(self) -> String {
-        let (hour, minute, second) = (self.0.hour(), self.0.minute(), self.0.second());
-        match self.fraction() {
-            0 => format!("{hour:02}:{minute:02}:{second:02}"),
-            fraction => format!("{hour:02}:{minute:02}:{second:02}.{fraction:06}"),
-        }
+        self.printer().time_to_string(&self.0.time())
+    }
+
+    /// As in Python, a whole second has no fraction.
+    fn printer(self) -> DateTimePrinter {
+        let digits = if self.fraction() == 0 { 0 } else { 6 };
+        DateTimePrinter::new()
+            .separator(b' ')
+            .precision(Some(digits))
     }
 
     fn fraction(self) -> i64 {
@@ -141,6 +159,34 @@ impl Moment {
 
     fn rounded_down(self, unit: i64) -> i64 {
         self.microseconds().div_euclid(unit) * unit
+    }
+}
+
+/// The unread rest of a text. A report reads one for each row, so nothing here allocates.
+struct Fields<'t>(&'t [u8]);
+
+impl<'t> Fields<'t> {
+    /// Reads one of these separators.
+    fn after(&mut self, separators: &[u8]) -> Option<&mut Self> {
+        let (first, rest) = self.0.split_first()?;
+        separators.contains(first).then(|| {
+            self.0 = rest;
+            self
+        })
+    }
+
+    fn number<T: TryFrom<u32>>(&mut self) -> Option<T> {
+        let digits = self.digits();
+        let mut number = u32::from(*digits.first()? - b'0');
+        for digit in &digits[1..] {
+            number = number.checked_mul(10)?.checked_add((digit - b'0').into())?;
+        }
+        number.try_into().ok()
+    }
+
+    fn digits(&mut self) -> &'t [u8] {
+        let length = self.0.iter().take_while(|it| it.is_ascii_digit()).count();
+        self.0.split_off(..length).unwrap_or_default()
     }
 }
 
