@@ -9,11 +9,11 @@ from functools import partial
 from typing import Any, Final
 
 from django.db import OperationalError
-from django.db.models.expressions import RawSQL
+from django.db.models.expressions import CombinedExpression, RawSQL
 from django.db.models.sql import compiler
 
 from dqlite._frameworks.locking import Lock
-from dqlite.django._sql import decimals, letter_case, locking
+from dqlite.django._sql import arithmetic, decimals, letter_case, locking
 from dqlite.django._sql.expressions import REPLACEABLE, compiled
 
 __all__ = [
@@ -67,6 +67,9 @@ class SQLCompiler(compiler.SQLCompiler):
         expression = None
         if isinstance(node, REPLACEABLE):
             expression = compiled(node, self, self.connection)
+            expression = expression or arithmetic.compiled(node, self, self.connection)
+        elif isinstance(node, CombinedExpression):
+            expression = arithmetic.compiled(node, self, self.connection)
         elif isinstance(node, letter_case.LOOKUPS):
             expression = letter_case.compiled(node, self, self.connection)
         return super().compile(node) if expression is None else expression

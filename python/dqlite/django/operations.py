@@ -6,16 +6,28 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from collections.abc import Callable, Iterable
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from django.conf import settings
 from django.db import DatabaseError, OperationalError
 from django.db.backends.sqlite3 import operations as sqlite
+from django.db.models.expressions import Col
 
-from dqlite.django._sql import locking, temporal, time_zones
+from dqlite.django._sql import arithmetic, locking, temporal, time_zones
 from dqlite.django._sql.expressions import Compiled, named
 
 __all__ = ["DatabaseOperations"]
+
+_Form: TypeAlias = Callable[[str, str], str]
+"""Makes plain SQL from the name of a part or period, and from an argument."""
+
+_BUILT_IN: Final[dict[_Form, str]] = {
+    temporal.extract: "django_datetime_extract",
+    temporal.truncate: "django_datetime_trunc",
+    temporal.truncate_date: "django_date_trunc",
+    temporal.truncate_time: "django_time_trunc",
+}
+"""The node's function that converts to a time zone, and then does the same."""
 
 _ARGUMENTS: Final = ("\0a", "\0b")
 """Stand for arguments in an expression. SQL cannot contain NUL."""
@@ -40,20 +52,24 @@ class DatabaseOperations(sqlite.DatabaseOperations):
         self, lookup_type: str, sql: str, params: Any, tzname: str | None = None
     ) -> Any:
         """Return the first day of a period."""
-        return _part(temporal.truncate_date, lookup_type, self._local(sql, tzname), params)
+        return self._local_part(temporal.truncate_date, lookup_type, (sql, params), tzname)
 
     def time_trunc_sql(
         self, lookup_type: str, sql: str, params: Any, tzname: str | None = None
     ) -> Any:
         """Return the beginning of an hour, minute or second."""
-        return _part(temporal.truncate_time, lookup_type, self._local(sql, tzname), params)
+        return self._local_part(temporal.truncate_time, lookup_type, (sql, params), tzname)
 
     def datetime_cast_date_sql(self, sql: str, params: Any, tzname: str | None) -> Any:
         """Return the date."""
+        if zones := self._zones_for_node(tzname):
+            return f"django_datetime_cast_date({sql}, {zones})", params
         return f"date({self._local(sql, tzname)})", params
 
     def datetime_cast_time_sql(self, sql: str, params: Any, tzname: str | None) -> Any:
         """Return the time of day with its fraction."""
+        if zones := self._zones_for_node(tzname):
+            return f"django_datetime_cast_time({sql}, {zones})", params
         stored = _ARGUMENTS[0]
         return _filled(temporal.local_time(self._local(stored, tzname), stored), (sql, params))
 
@@ -61,13 +77,13 @@ class DatabaseOperations(sqlite.DatabaseOperations):
         self, lookup_type: str, sql: str, params: Any, tzname: str | None
     ) -> Any:
         """Return a part of a date and time."""
-        return _part(temporal.extract, lookup_type, self._local(sql, tzname), params)
+        return self._local_part(temporal.extract, lookup_type, (sql, params), tzname)
 
     def datetime_trunc_sql(
         self, lookup_type: str, sql: str, params: Any, tzname: str | None
     ) -> Any:
         """Return the beginning of a period."""
-        return _part(temporal.truncate, lookup_type, self._local(sql, tzname), params)
+        return self._local_part(temporal.truncate, lookup_type, (sql, params), tzname)
 
     def time_extract_sql(self, lookup_type: str, sql: str, params: Any) -> Any:
         """Return a part of a time."""
@@ -100,6 +116,13 @@ class DatabaseOperations(sqlite.DatabaseOperations):
         """Return the microseconds between two dates or times."""
         form = temporal.difference(*_ARGUMENTS, of_day=internal_type == "TimeField")
         return _filled(form, lhs, rhs)
+
+    def get_decimalfield_converter(self, expression: Any) -> Any:
+        """Return the function that makes a decimal. Django knows the places only of a column."""
+        convert = super().get_decimalfield_converter(expression)
+        if isinstance(expression, Col):
+            return convert
+        return arithmetic.with_places(convert, expression, self.connection)
 
     def force_group_by(self) -> list[str]:
         """Return an empty list: supported servers accept GROUP BY without a column."""
@@ -141,15 +164,32 @@ class DatabaseOperations(sqlite.DatabaseOperations):
     def _quote_params_for_last_executed_query(self, params: Any) -> Any:
         return tuple(map(_quoted, params))
 
-    def _local(self, sql: str, tzname: str | None) -> str:
-        """Return a stored date and time in a time zone, without the fraction."""
+    def _local_part(
+        self, form: _Form, lookup: str, value: Compiled, tzname: str | None
+    ) -> Compiled:
+        """Return a part or a period of a stored date and time, in a time zone."""
+        sql, params = value
+        zones = self._zones_for_node(tzname)
+        if zones is None:
+            return _part(form, lookup, self._local(sql, tzname), params)
+
+        _expression(form, lookup)  # only a known name gets into the SQL
+        return f"{_BUILT_IN[form]}('{lookup.lower()}', {sql}, {zones})", params
+
+    def _zones_for_node(self, tzname: str | None) -> str | None:
+        """Return the last arguments of a built-in function, if plain SQL would need a subquery."""
         stored = self.connection.timezone_name
         if not settings.USE_TZ or tzname is None or tzname == stored:
-            return temporal.whole_seconds(sql)
+            return None
         if all(map(time_zones.is_fixed, (tzname, stored))) or not self._prefers_built_ins:
-            return temporal.shifted(sql, tzname, stored)
+            return None
         # An index would not match parameters.
-        return f"django_datetime_trunc('second', {sql}, {_quoted(tzname)}, {_quoted(stored)})"
+        return f"{_quoted(tzname)}, {_quoted(stored)}"
+
+    def _local(self, sql: str, tzname: str | None) -> str:
+        """Return a stored date and time in a time zone, in plain SQL and without the fraction."""
+        zone = tzname if settings.USE_TZ else None
+        return temporal.shifted(sql, zone, self.connection.timezone_name)
 
     @property
     def _prefers_built_ins(self) -> bool:
@@ -157,9 +197,13 @@ class DatabaseOperations(sqlite.DatabaseOperations):
         return features.prefers_built_in_functions
 
 
-def _part(form: Callable[[str, str], str], lookup: str, sql: str, params: Any) -> Compiled:
+def _part(form: _Form, lookup: str, sql: str, params: Any) -> Compiled:
+    return _filled(_expression(form, lookup), (sql, params))
+
+
+def _expression(form: _Form, lookup: str) -> str:
     try:
-        return _filled(form(lookup.lower(), _ARGUMENTS[0]), (sql, params))
+        return form(lookup.lower(), _ARGUMENTS[0])
     except KeyError:
         text = f"Unsupported lookup type: {lookup!r}"
         raise OperationalError(text) from None

@@ -14,7 +14,7 @@ from django.db.backends.sqlite3 import schema as sqlite
 from django.db.transaction import Atomic, atomic
 
 from dqlite import _native
-from dqlite.django._sql import letter_case
+from dqlite.django._sql import schemas
 
 __all__ = ["DatabaseSchemaEditor"]
 
@@ -83,7 +83,7 @@ class DatabaseSchemaEditor(sqlite.DatabaseSchemaEditor):
     def db_default_sql(self, field: Any) -> Any:
         """Return the SQL of a column's default, without a function that other programs lack."""
         base: Any = super()
-        return letter_case.for_schema(base.db_default_sql, field)
+        return schemas.for_schema(base.db_default_sql, field)
 
     def _check_foreign_keys(self) -> None:
         wrapper: Any = self.connection

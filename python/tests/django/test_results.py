@@ -25,6 +25,10 @@ def test_migration_checks_only_the_foreign_keys_that_it_may_have_harmed(server, 
     run("orphans", server, database)
 
 
+def test_queries_compute_decimals_exactly(server, database):
+    run("arithmetic", server, database)
+
+
 def test_writes_round_decimals_to_their_places(server, database):
     run("decimals", server, database)
 

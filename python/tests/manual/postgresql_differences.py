@@ -154,25 +154,11 @@ def _():
     yield lambda: stored("price", Decimal("123456789012345.67"))
 
 
-@row("decimals in a query's arithmetic", postgresql=[1, 1], here=[0, 1])
+@row("decimals in a constraint, in raw SQL, or after a division", postgresql=[1, 1], here=[0, 0])
 def _():
     add("price", Decimal("0.10"))
-    total = F("price") + Decimal("0.20")
-    yield ITEMS.alias(total=total).filter(total=Decimal("0.30")).count
-    yield ITEMS.alias(total=models.functions.Round(total, 2)).filter(total=Decimal("0.30")).count
-
-
-@row("a decimal from an aggregate or a `Subquery`", postgresql=["23.10"], here=["23.1000000000000"])
-def _():
-    add("price", Decimal("23.10"))
-    yield lambda: str(ITEMS.aggregate(total=models.Sum("price"))["total"])
-
-
-@row('`F("price") / 2` for a price of 5.00', postgresql=[2.5, 2.5], here=[2, 2.5])
-def _():
-    add("price", Decimal("5.00"))
-    yield lambda: computed(F("price") / 2)
-    yield lambda: computed(F("price") * Decimal("0.5"))
+    yield ITEMS.extra(where=["price + 0.2 = 0.3"]).count
+    yield ITEMS.alias(total=F("price") / 1 + Decimal("0.20")).filter(total=Decimal("0.30")).count
 
 
 @row("a division by zero", postgresql=[ERROR], here=[None])

@@ -10,9 +10,8 @@ from __future__ import annotations
 import decimal
 from typing import Any, Final
 
-from django.core.exceptions import FieldError
-from django.db.models import Case, DecimalField, Expression, ForeignKey, Func, Value
-from django.db.models.expressions import Col, CombinedExpression
+from django.db.models import Case, DecimalField, Expression, ForeignKey, Value
+from django.db.models.expressions import Col
 
 from dqlite.django._sql.expressions import Compiled, named
 
@@ -106,7 +105,7 @@ class _Rounded(Expression):
     def as_sql(  # pyright: ignore[reportIncompatibleMethodOverride]
         self, compiler: Any, connection: Any
     ) -> Compiled:
-        sql, params = compiler.compile(_with_fractions(self.source))
+        sql, params = compiler.compile(self.source)
 
         is_value = isinstance(self.source, Value)
         if is_value and all(isinstance(it, (decimal.Decimal, int)) for it in params):
@@ -116,29 +115,3 @@ class _Rounded(Expression):
         # give all rows the same number.
         column = "NULL" if self.column is None else compiler.compile(self.column)[0]
         return named("x former", _ROUNDED.format(places=self.places), sql, column), params
-
-
-def _with_fractions(node: Any) -> Any:
-    """Return an expression whose divisions of decimals keep their fraction.
-
-    SQLite stores 5.00 as an integer, and half of that would be 2.
-    """
-    sources = node.get_source_expressions() if hasattr(node, "get_source_expressions") else []
-    changed = [_with_fractions(source) for source in sources]
-
-    is_division = type(node) is CombinedExpression and node.connector == node.DIV
-    if is_division and any(map(_is_decimal, sources)):
-        changed[0] = Func(changed[0], template="CAST(%(expressions)s AS REAL)")
-
-    if all(new is old for new, old in zip(changed, sources, strict=True)):
-        return node
-    copy = node.copy()
-    copy.set_source_expressions(changed)
-    return copy
-
-
-def _is_decimal(node: Any) -> bool:
-    try:
-        return isinstance(node.output_field, DecimalField)
-    except FieldError:  # Django cannot tell, as for a decimal times a float
-        return False

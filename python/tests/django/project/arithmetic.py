@@ -1,0 +1,124 @@
+"""Queries compute decimals as PostgreSQL does. Usage: arithmetic.py HOST NAME."""
+
+import random
+import sys
+from decimal import Decimal
+
+import django
+from django.conf import settings
+from django.db import connection, models
+from django.db.models import Avg, Case, F, Func, Max, OuterRef, Q, Subquery, Sum, When, Window
+from django.db.models.functions import Coalesce
+from django.test.utils import CaptureQueriesContext
+
+HOST, NAME = sys.argv[1:]
+
+settings.configure(DATABASES={"default": {"ENGINE": "dqlite.django", "NAME": NAME, "HOST": HOST}})
+django.setup()
+
+
+class Order(models.Model):  # noqa: DJ008 - never shown
+    total = models.DecimalField(max_digits=13, decimal_places=2)
+
+    class Meta:
+        app_label = "shop"
+        constraints = (
+            models.CheckConstraint(name="odd", condition=~Q(total=F("total") * 3 - Decimal("0.2"))),
+        )
+
+
+class Payment(models.Model):  # noqa: DJ008 - never shown
+    order = models.ForeignKey(Order, models.CASCADE)
+    amount = models.DecimalField(max_digits=13, decimal_places=2)
+    count = models.IntegerField(default=1)
+    rate = models.DecimalField(max_digits=5, decimal_places=3, default=1)
+
+    class Meta:
+        app_label = "shop"
+
+
+ORDERS, PAYMENTS = Order.objects.order_by("pk"), Payment.objects.order_by("pk")
+OF_ORDER = Payment.objects.filter(order=OuterRef("pk"))
+
+
+def orders_that_are_paid_in_parts_owe_nothing():
+    dice = random.Random(1)
+    for _ in range(60):
+        limit = 10 ** dice.randint(2, 11)
+        parts = [Decimal(dice.randrange(limit)).scaleb(-2) for _ in range(dice.randint(2, 5))]
+        order = ORDERS.create(total=sum(parts))
+        PAYMENTS.bulk_create(Payment(order=order, amount=it, count=3, rate="1.075") for it in parts)
+
+    grouped = OF_ORDER.values("order").annotate(paid=Sum("amount")).values("paid")
+    by_name = OF_ORDER.annotate(paid=Func("amount", function="Sum")).values("paid")
+    for paid in Subquery(grouped), Coalesce(grouped, Decimal(0)), by_name:
+        orders = ORDERS.annotate(paid=paid).annotate(owed=F("total") - F("paid"))
+        assert orders.filter(paid=F("total")).count() == orders.filter(owed=0).count() == 60, paid
+        assert {str(order.owed) for order in orders} == {"0.00"}
+        assert str(orders.aggregate(it=Sum("owed"))["it"]) == "0.00"
+
+    by_order = Payment.objects.values("order", "order__total").annotate(paid=Sum("amount"))
+    assert by_order.filter(paid=F("order__total")).count() == 60
+
+
+def each_result_is_equal_to_its_parameter():
+    third = Case(When(count=3, then=F("amount")), default=Decimal(0))
+    for expression, compute in [
+        (F("amount") + Decimal("0.2"), lambda it: it.amount + Decimal("0.2")),
+        (F("amount") * F("count") - third, lambda it: it.amount * 2),
+        (F("amount") * F("rate"), lambda it: it.amount * it.rate),
+    ]:
+        payments = PAYMENTS.annotate(result=expression)
+        for payment in payments[:40]:
+            assert str(payment.result) == str(compute(payment))
+            assert payments.filter(pk=payment.pk, result=compute(payment)).exists()
+
+
+def results_have_the_places_of_their_fields():
+    PAYMENTS.all().delete()
+    ORDERS.all().delete()
+    order = ORDERS.create(total=5)
+    PAYMENTS.bulk_create(Payment(order=order, amount=it) for it in ("0.10", "0.20", "5.00"))
+
+    found = PAYMENTS.aggregate(sum=Sum("amount"), most=Max("amount"))
+    assert (str(found["sum"]), str(found["most"])) == ("5.30", "5.00")
+    assert str(PAYMENTS[:2].aggregate(it=Sum("amount"))["it"]) == "0.30"
+
+    running = PAYMENTS.annotate(so_far=Window(Sum("amount"), order_by="pk"))
+    assert [str(it.so_far) for it in running] == ["0.10", "0.30", "5.30"]
+    assert running.filter(so_far=Decimal("0.3")).count() == 1
+
+
+def results_with_unknown_places_keep_their_digits():
+    assert ORDERS.annotate(half=F("total") / 2).get().half == Decimal("2.5")
+    assert ORDERS.annotate(part=F("total") / 3 + 1).get().part == Decimal("2.66666666666667")
+    assert PAYMENTS.aggregate(it=Avg("amount") * 1)["it"] == Decimal("1.76666666666667")
+
+    doubles, eighths = (Order.objects.values_list(it) for it in (F("total") * 2, F("total") / 8))
+    assert sorted(doubles.union(eighths)) == [(Decimal("0.625"),), (10,)]
+
+
+def sum_is_rounded_once():
+    with CaptureQueriesContext(connection) as queries:
+        PAYMENTS.aggregate(it=Sum(F("amount") * F("count") + F("rate")))
+    assert queries[0]["sql"].count("round(") == 1
+
+
+def constraint_and_its_validation_keep_their_meaning():
+    """With binary fractions, 0.10 * 3 - 0.2 is not 0.10."""
+    order = Order(total=Decimal("0.10"))
+    order.validate_constraints()
+    order.save()
+    assert ORDERS.filter(total=F("total") * 3 - Decimal("0.2")).get() == order
+
+
+with connection.schema_editor() as editor:
+    editor.create_model(Order)
+    editor.create_model(Payment)
+
+orders_that_are_paid_in_parts_owe_nothing()
+each_result_is_equal_to_its_parameter()
+results_have_the_places_of_their_fields()
+results_with_unknown_places_keep_their_digits()
+sum_is_rounded_once()
+constraint_and_its_validation_keep_their_meaning()
