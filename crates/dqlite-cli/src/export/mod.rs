@@ -10,7 +10,7 @@ use std::iter;
 use std::path::Path;
 use std::time::Duration;
 
-use dqlite_client::blocking::Connection;
+use dqlite_client::blocking::{Connection, Transaction};
 use dqlite_client::internal::platform;
 use dqlite_client::{Behavior, Config};
 use dqlite_proto::{ValueRef, sql};
@@ -165,7 +165,7 @@ impl Export<'_> {
     }
 }
 
-/// The protocol ends a text at a NUL, so columns that have one are also read as bytes.
+/// Upstream's protocol ends a text at a NUL, so columns that have one are also read as bytes.
 fn write_table(
     connection: &mut Connection,
     table: &str,
@@ -179,21 +179,9 @@ fn write_table(
     let names: Vec<String> = columns.iter().map(|column| column.name.clone()).collect();
     let mut marker = Marker::new(columns, format);
     let table = quoted(table);
-    let bytes = |name: &String| {
-        let name = quoted(name);
-        format!("iif(typeof({name}) = 'text', CAST({name} AS BLOB), NULL)")
-    };
-    let tests = names
-        .iter()
-        .map(|name| format!("max(instr({}, x'00')) > 0", bytes(name)));
-    // Without a column, this still reports the missing table.
-    let tests: Vec<String> = tests
-        .chain(names.is_empty().then(|| "1".to_owned()))
-        .collect();
-    let found = transaction.query_one(&format!("SELECT {} FROM {table}", tests.join(", ")), ())?;
-    let has_nul = |at: &usize| matches!(found.get_ref(*at), Ok(ValueRef::Integer(1)));
-    let with_nul: Vec<usize> = (0..names.len()).filter(has_nul).collect();
-    let selected = iter::once("*".to_owned()).chain(with_nul.iter().map(|at| bytes(&names[*at])));
+    let with_nul = columns_with_cut_texts(&mut transaction, &table, &names)?;
+    let selected =
+        iter::once("*".to_owned()).chain(with_nul.iter().map(|at| as_bytes(&names[*at])));
     let sql = format!(
         "SELECT {} FROM {table}",
         selected.collect::<Vec<_>>().join(", ")
@@ -224,6 +212,30 @@ fn write_table(
         report(writer, progress);
     }
     Ok(marker)
+}
+
+/// The places of the columns that have a NUL, unless the server sends whole texts.
+fn columns_with_cut_texts(
+    transaction: &mut Transaction<'_>,
+    table: &str,
+    names: &[String],
+) -> Result<Vec<usize>> {
+    // The search reads the whole table. Without a column, it reports the missing table.
+    let sample: String = transaction.query_scalar("SELECT char(97, 0, 98)", ())?;
+    if sample == "a\0b" && !names.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let test = |name: &String| format!("max(instr({}, x'00')) > 0", as_bytes(name));
+    let tests: Vec<String> = names.iter().map(test).chain(["1".to_owned()]).collect();
+    let found = transaction.query_one(&format!("SELECT {} FROM {table}", tests.join(", ")), ())?;
+    let has_nul = |at: &usize| matches!(found.get_ref(*at), Ok(ValueRef::Integer(1)));
+    Ok((0..names.len()).filter(has_nul).collect())
+}
+
+fn as_bytes(column: &str) -> String {
+    let name = quoted(column);
+    format!("iif(typeof({name}) = 'text', CAST({name} AS BLOB), NULL)")
 }
 
 fn report(writer: &RowWriter, progress: &mut Progress) {

@@ -1,6 +1,9 @@
 //! Writes rows so that `dqlite import` reads the same values, and counts those where it cannot.
 
+use core::fmt::NumBuffer;
+use std::borrow::Cow;
 use std::io::{self, Write};
+use std::mem;
 use std::path::Path;
 
 use clap::ValueEnum;
@@ -103,6 +106,8 @@ pub(crate) struct RowWriter {
     has_tabs: bool,
     keeps_formulas: bool,
     has_header: bool,
+    /// The memory of the last line.
+    line: Vec<u8>,
     exported: Exported,
 }
 
@@ -127,6 +132,7 @@ impl RowWriter {
             has_tabs: format == ExportFormat::Tsv,
             keeps_formulas,
             has_header: false,
+            line: Vec::new(),
             exported: Exported::default(),
         }
     }
@@ -137,7 +143,7 @@ impl RowWriter {
 
     /// Writes the names, if the format has a header and it is not written yet.
     pub(crate) fn header(&mut self, names: &[String], out: &mut dyn Write) -> io::Result<()> {
-        if self.json.is_some() || std::mem::replace(&mut self.has_header, true) {
+        if self.json.is_some() || mem::replace(&mut self.has_header, true) {
             return Ok(());
         }
         let names: Vec<_> = names
@@ -188,7 +194,8 @@ impl RowWriter {
         } else {
             (b',', "\r\n")
         };
-        let mut line = Vec::new();
+        let mut line = mem::take(&mut self.line);
+        line.clear();
         for (at, value) in values.iter().enumerate() {
             line.extend((at > 0).then_some(separator));
             let is_marked = marked.binary_search(&at).is_ok();
@@ -205,7 +212,7 @@ impl RowWriter {
                     if is_quoted {
                         format::csv_quoted(&field, &mut line);
                     } else {
-                        line.extend(field);
+                        line.extend_from_slice(&field);
                     }
                 }
                 ValueRef::Blob([]) => line.extend(b"\"\""),
@@ -216,15 +223,19 @@ impl RowWriter {
                 ValueRef::Float(number) if self.has_tabs => {
                     line.extend(unambiguous(number).bytes());
                 }
+                ValueRef::Integer(number) => {
+                    line.extend_from_slice(number.format_into(&mut NumBuffer::new()).as_bytes());
+                }
                 other => line.extend(format::text(other).unwrap_or_default().bytes()),
             }
         }
         line.extend(end.bytes());
-        out.write_all(&line)
+        self.line = line;
+        out.write_all(&self.line)
     }
 
     /// A text with its escapes, but without quotes.
-    fn field(&mut self, bytes: &[u8]) -> Vec<u8> {
+    fn field<'t>(&mut self, bytes: &'t [u8]) -> Cow<'t, [u8]> {
         let text = String::from_utf8_lossy(bytes);
         let mut field = Vec::new();
         if !self.keeps_formulas && formulas::needs_escape(&text) {
@@ -233,8 +244,11 @@ impl RowWriter {
         }
 
         if !self.has_tabs {
+            if field.is_empty() {
+                return bytes.into();
+            }
             field.extend_from_slice(bytes);
-            return field;
+            return field.into();
         }
 
         self.exported.numerals += u64::from(is_numeral(&text));
@@ -247,7 +261,7 @@ impl RowWriter {
                 format::tsv(&[*byte], &mut field);
             }
         }
-        field
+        field.into()
     }
 }
 
@@ -262,13 +276,11 @@ pub(crate) fn needs_quotes(field: &str, has_tabs: bool) -> bool {
 
     // A column of bare `a;b` would be read as two. A blank between words gets no quotes: they
     // would mark a time, and an import into another table could no longer convert it.
-    let is_special = |char: char| char.is_control() || matches!(char, '"' | '\'' | '\u{feff}');
-    let is_padded = field.trim() != field;
-    field.is_empty()
-        || is_padded
-        || is_numeral(field)
-        || field.contains(SEPARATORS)
-        || field.contains(is_special)
+    let is_special = |char: char| {
+        char.is_control() || matches!(char, '"' | '\'' | '\u{feff}') || SEPARATORS.contains(&char)
+    };
+    let is_padded = field.trim().len() != field.len();
+    field.is_empty() || is_padded || field.chars().any(is_special) || is_numeral(field)
 }
 
 /// Returns true if no spreadsheet would quote this field, so that its quotes show a mark. A
