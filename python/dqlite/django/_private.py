@@ -27,6 +27,7 @@ from django.core.management.commands import flush
 from django.core.management.commands.migrate import Command as MigrateCommand
 from django.db import connections
 from django.db.backends.base.creation import BaseDatabaseCreation
+from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 from django.db.backends.sqlite3.base import DatabaseWrapper
 from django.db.backends.sqlite3.operations import DatabaseOperations
 from django.db.migrations.executor import MigrationExecutor
@@ -48,6 +49,7 @@ OVERRIDDEN: Final[Mapping[type, tuple[str, ...]]] = {
         "_destroy_test_db",
         "_get_test_db_name",
     ),
+    BaseDatabaseSchemaEditor: ("_column_generated_sql",),
     DatabaseOperations: ("_quote_params_for_last_executed_query",),
 }
 

@@ -35,7 +35,7 @@ from dqlite.django._migrations.state import MigrationState
 from dqlite.django._raw_rows import ConvertingCursor
 from dqlite.django._settings import checks, server
 from dqlite.django._settings.shared_options import shared_options
-from dqlite.django._sql import locking, schemas
+from dqlite.django._sql import letter_case, locking
 from dqlite.django._transactions import atomic_requests, requests
 from dqlite.django._transactions.driver import DriverConnection
 from dqlite.django._transactions.modes import Purpose, TransactionModes
@@ -51,7 +51,7 @@ __all__ = ["CursorWrapper", "DatabaseWrapper"]
 _NO_GUARD: Final = nullcontext()
 
 _private.check_overrides()
-_private.wrap_validation(schemas.for_schema)
+_private.wrap_validation(letter_case.for_schema)
 migrate.install()
 server.install()
 atomic_requests.install()

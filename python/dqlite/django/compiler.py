@@ -13,7 +13,7 @@ from django.db.models.expressions import CombinedExpression, RawSQL
 from django.db.models.sql import compiler
 
 from dqlite._frameworks.locking import Lock
-from dqlite.django._sql import arithmetic, decimals, letter_case, locking
+from dqlite.django._sql import arithmetic, decimals, letter_case, locking, numeric
 from dqlite.django._sql.expressions import REPLACEABLE, compiled
 
 __all__ = [
@@ -121,7 +121,7 @@ class SQLInsertCompiler(compiler.SQLInsertCompiler, SQLCompiler):
 
     def assemble_as_sql(self, fields: Any, value_rows: Any) -> Any:
         """Return the placeholders and parameters of the rows, with rounded decimals."""
-        all_places = enumerate(decimals.places_of(field, self.connection) for field in fields)
+        all_places = enumerate(numeric.places_of(field, self.connection) for field in fields)
         columns = [(column, places) for column, places in all_places if places is not None]
 
         if columns:
@@ -144,7 +144,10 @@ class SQLUpdateCompiler(compiler.SQLUpdateCompiler, SQLCompiler):
         query: Any = self.query
         values = query.values
 
-        query.values = [(decimals.rounding(it, self.connection), *rest) for it, *rest in values]
+        query.values = [
+            (decimals.rounding(field, self.connection), model, decimals.whole(field, value))
+            for field, model, value in values
+        ]
         try:
             return super().as_sql()
         finally:

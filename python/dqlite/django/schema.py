@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Generator
 from contextlib import ExitStack, contextmanager
 from types import TracebackType
@@ -11,10 +12,11 @@ from typing import Any
 from django.db import Error
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 from django.db.backends.sqlite3 import schema as sqlite
+from django.db.models.functions import Round
 from django.db.transaction import Atomic, atomic
 
 from dqlite import _native
-from dqlite.django._sql import schemas
+from dqlite.django._sql import letter_case, numeric
 
 __all__ = ["DatabaseSchemaEditor"]
 
@@ -83,7 +85,15 @@ class DatabaseSchemaEditor(sqlite.DatabaseSchemaEditor):
     def db_default_sql(self, field: Any) -> Any:
         """Return the SQL of a column's default, without a function that other programs lack."""
         base: Any = super()
-        return schemas.for_schema(base.db_default_sql, field)
+        return letter_case.for_schema(base.db_default_sql, field)
+
+    def _column_generated_sql(self, field: Any) -> Any:
+        """Round a generated decimal to its places, as a write does with any other."""
+        places = numeric.places_of(field.output_field, self.connection)
+        if places is not None:
+            field = copy.copy(field)
+            field.expression = Round(field.expression, places)
+        return super()._column_generated_sql(field)  # pyright: ignore[reportAttributeAccessIssue]
 
     def _check_foreign_keys(self) -> None:
         wrapper: Any = self.connection

@@ -154,11 +154,17 @@ def _():
     yield lambda: stored("price", Decimal("123456789012345.67"))
 
 
-@row("decimals in a constraint, in raw SQL, or after a division", postgresql=[1, 1], here=[0, 0])
+@row("decimals in raw SQL, or after a division", postgresql=[1, 1], here=[0, 0])
 def _():
     add("price", Decimal("0.10"))
     yield ITEMS.extra(where=["price + 0.2 = 0.3"]).count
     yield ITEMS.alias(total=F("price") / 1 + Decimal("0.20")).filter(total=Decimal("0.30")).count
+
+
+@row('`F("price") % 1` for a price of 19.97', postgresql=[0.97], here=[0])
+def _():
+    add("price", Decimal("19.97"))
+    yield lambda: float(computed(F("price") % 1))
 
 
 @row("a division by zero", postgresql=[ERROR], here=[None])

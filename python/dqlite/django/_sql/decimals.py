@@ -10,15 +10,14 @@ from __future__ import annotations
 import decimal
 from typing import Any, Final
 
-from django.db.models import Case, DecimalField, Expression, ForeignKey, Value
+from django.db.models import Case, Expression, IntegerField, Value
 from django.db.models.expressions import Col
+from django.db.models.functions import Round
 
+from dqlite.django._sql import numeric
 from dqlite.django._sql.expressions import Compiled, named
 
 _HALF_UP: Final = decimal.Context(prec=decimal.MAX_PREC, rounding=decimal.ROUND_HALF_UP)
-
-_MAX_PLACES: Final = 290
-"""With more, `_ROUNDED` would overflow."""
 
 _DIGITS: Final = "CAST(printf('%%.15g', {}) AS NUMERIC)"
 """The 15 digits of a number that are right, as the very number that a parameter with them gives."""
@@ -33,22 +32,6 @@ _ROUNDED: Final = (
     "CASE WHEN x BETWEEN CAST(-1e15 AS REAL) AND CAST(1e15 AS REAL)"
     f" THEN {_DIGITS.format(_UNITS + ' / 1e{places}')} ELSE x END"
 )
-
-
-def places_of(field: Any, connection: Any) -> int | None:
-    """Return the decimal places of a field's column, or None if it is not rounded."""
-    while isinstance(field, ForeignKey):
-        field = field.target_field
-
-    if not isinstance(field, DecimalField) or field.decimal_places is None:
-        return None
-
-    # A subclass may keep more digits in a column of another type, such as text.
-    if field.db_type(connection) != connection.data_types["DecimalField"]:
-        return None
-
-    places = int(field.decimal_places)
-    return places if places <= _MAX_PLACES else None
 
 
 def rounded(value: Any, places: int, column: Col | None = None) -> Any:
@@ -75,8 +58,14 @@ def rounded(value: Any, places: int, column: Col | None = None) -> Any:
 
 def rounding(field: Any, connection: Any) -> Any:
     """Return what stands for a field in an update, where only the field sees a prepared value."""
-    places = places_of(field, connection)
+    places = numeric.places_of(field, connection)
     return field if places is None else _RoundingField(field, places)
+
+
+def whole(field: Any, value: Any) -> Any:
+    """Round an expression of decimals for a column of integers, which would keep its fraction."""
+    is_expression = isinstance(field, IntegerField) and hasattr(value, "as_sql")
+    return Round(value) if is_expression and numeric.is_decimal(value) else value
 
 
 class _RoundingField:

@@ -9,14 +9,16 @@ SQLite's LIKE knows only that of ASCII.
 | any other value | GLOB with all cases of each letter, which every server runs |
 | an expression, or a value that is too long for GLOB | both sides pass through the node's `FOLD` |
 
-`schemas` keep Django's LIKE.
+Schemas keep Django's LIKE. Each rebuild of a table compiles its constraints, indexes and generated
+columns again, and must not change which rows they accept.
 """
 
 from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Generator
+from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import cache
 from typing import Any, Final
@@ -26,13 +28,13 @@ from django.db.models.expressions import Col
 from django.db.models.fields.json import KeyTransformIExact
 
 from dqlite.django._sql.expressions import Compiled
-from dqlite.django._sql.schemas import is_for_schema
 
 LOOKUPS: Final = (lookups.IExact, lookups.IContains, lookups.IStartsWith, lookups.IEndsWith)
 
 FOLD: Final = "dqlite_fold_case"
 """The built-in function that applies `_folded` to a text. Nodes of version 0.4.0 lack it."""
 
+_IS_FOR_SCHEMA: Final = ContextVar("is_for_schema", default=False)
 _LACKS_FOLD: Final = ContextVar("lacks_fold", default=False)
 
 _PART_OF_LIKE: Final = re.compile(r"\\?.", re.DOTALL)
@@ -53,7 +55,8 @@ _LETTERS_END: Final = 0x20000
 
 def compiled(lookup: Any, compiler: Any, connection: Any) -> Compiled | None:
     """Return the SQL of one of the `LOOKUPS`, or None for Django's own SQL."""
-    if is_for_schema(compiler):
+    # Django compiles the parts of a schema without the names of tables.
+    if not compiler.query.alias_cols or _IS_FOR_SCHEMA.get():
         return None
 
     kind = type(lookup)
@@ -69,6 +72,12 @@ def compiled(lookup: Any, compiler: Any, connection: Any) -> Compiled | None:
     return None if _LACKS_FOLD.get() else _with_expression(lookup, compiler, connection)
 
 
+def for_schema(function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    """Call a function whose lookups must agree with those of schemas."""
+    with _setting(_IS_FOR_SCHEMA):
+        return function(*args, **kwargs)
+
+
 def lacks_fold(error: Exception) -> bool:
     """Return whether a statement that has failed with this error should run `without_fold`."""
     return f"no such function: {FOLD}" in str(error) and not _LACKS_FOLD.get()
@@ -76,11 +85,17 @@ def lacks_fold(error: Exception) -> bool:
 
 def without_fold(function: Callable[[], Any]) -> Any:
     """Call a function whose statement is for a node without `FOLD`."""
-    token = _LACKS_FOLD.set(True)
-    try:
+    with _setting(_LACKS_FOLD):
         return function()
+
+
+@contextmanager
+def _setting(flag: ContextVar[bool]) -> Generator[None]:
+    token = flag.set(True)
+    try:
+        yield
     finally:
-        _LACKS_FOLD.reset(token)
+        flag.reset(token)
 
 
 def _with_value(lookup: Any, compiler: Any, connection: Any) -> Compiled | None:

@@ -2,13 +2,26 @@
 
 import random
 import sys
-from decimal import Decimal
+from decimal import ROUND_HALF_UP, Decimal
 
 import django
 from django.conf import settings
 from django.db import connection, models
-from django.db.models import Avg, Case, F, Func, Max, OuterRef, Q, Subquery, Sum, When, Window
-from django.db.models.functions import Coalesce
+from django.db.models import (
+    Avg,
+    Case,
+    ExpressionWrapper,
+    F,
+    Func,
+    Max,
+    OuterRef,
+    Q,
+    Subquery,
+    Sum,
+    When,
+    Window,
+)
+from django.db.models.functions import Cast, Coalesce, Round
 from django.test.utils import CaptureQueriesContext
 
 HOST, NAME = sys.argv[1:]
@@ -22,9 +35,21 @@ class Order(models.Model):  # noqa: DJ008 - never shown
 
     class Meta:
         app_label = "shop"
-        constraints = (
-            models.CheckConstraint(name="odd", condition=~Q(total=F("total") * 3 - Decimal("0.2"))),
-        )
+
+
+class Booking(models.Model):  # noqa: DJ008 - never shown
+    net = models.DecimalField(max_digits=13, decimal_places=2)
+    percent = models.IntegerField(default=19)
+    deposit = models.DecimalField(max_digits=13, decimal_places=2, default=0)
+    tax = models.GeneratedField(
+        expression=F("net") * F("percent") / 100,
+        output_field=models.DecimalField(max_digits=13, decimal_places=2),
+        db_persist=True,
+    )
+
+    class Meta:
+        app_label = "shop"
+        constraints = (models.CheckConstraint(name="half", condition=Q(deposit__lte=F("net") / 2)),)
 
 
 class Payment(models.Model):  # noqa: DJ008 - never shown
@@ -37,6 +62,7 @@ class Payment(models.Model):  # noqa: DJ008 - never shown
         app_label = "shop"
 
 
+CENT = Decimal("0.01")
 ORDERS, PAYMENTS = Order.objects.order_by("pk"), Payment.objects.order_by("pk")
 OF_ORDER = Payment.objects.filter(order=OuterRef("pk"))
 
@@ -104,21 +130,50 @@ def sum_is_rounded_once():
     assert queries[0]["sql"].count("round(") == 1
 
 
-def constraint_and_its_validation_keep_their_meaning():
-    """With binary fractions, 0.10 * 3 - 0.2 is not 0.10."""
-    order = Order(total=Decimal("0.10"))
-    order.validate_constraints()
-    order.save()
-    assert ORDERS.filter(total=F("total") * 3 - Decimal("0.2")).get() == order
+def halves_round_away_from_zero():
+    Booking.objects.bulk_create(Booking(net=Decimal(it).scaleb(-2)) for it in range(1, 1001))
+    tenth = F("net") * Decimal("0.10")
+    rounded = Booking.objects.annotate(
+        product=Round(tenth, 2),
+        quotient=Round(-F("net") / 10, 2),
+        cast=Cast(tenth, models.DecimalField(max_digits=13, decimal_places=2)),
+    )
+    for it in rounded:
+        expected = (it.net / 10).quantize(CENT, ROUND_HALF_UP)
+        assert (it.product, -it.quotient, it.cast) == (expected, expected, expected), it.net
+
+
+def schemas_compute_as_queries_do():
+    for it in Booking.objects.all():
+        assert it.tax == (it.net * 19 / 100).quantize(CENT, ROUND_HALF_UP), it.net
+    assert Booking.objects.get(net="2.50", tax="0.48")
+
+    booking = Booking(net=Decimal(5), deposit=Decimal("2.50"))
+    booking.validate_constraints()
+    booking.save()
+
+
+def columns_decide_how_to_divide_and_to_store():
+    tens = Booking.objects.filter(net=10)
+    tax = ExpressionWrapper(Coalesce("net", 0) * F("percent") / 100, models.DecimalField())
+    assert tens.annotate(it=tax).get().it == Decimal("1.9")
+    assert tens.aggregate(it=Sum("net", output_field=models.FloatField()) / 4)["it"] == 2.5
+    assert tens.aggregate(it=Sum("percent", output_field=models.DecimalField()) / 4)["it"] == 4
+
+    tens.update(percent=F("net") / 4)
+    assert repr(tens.get().percent) == "3"
 
 
 with connection.schema_editor() as editor:
     editor.create_model(Order)
     editor.create_model(Payment)
+    editor.create_model(Booking)
 
 orders_that_are_paid_in_parts_owe_nothing()
 each_result_is_equal_to_its_parameter()
 results_have_the_places_of_their_fields()
 results_with_unknown_places_keep_their_digits()
 sum_is_rounded_once()
-constraint_and_its_validation_keep_their_meaning()
+halves_round_away_from_zero()
+schemas_compute_as_queries_do()
+columns_decide_how_to_divide_and_to_store()
