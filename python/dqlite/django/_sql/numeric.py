@@ -67,7 +67,8 @@ def has_decimal_label(node: Any) -> bool:
 def places(node: Any, connection: Any) -> int | None:
     """Return the most places that the exact value of an expression has, if that is known."""
     if isinstance(node, ex.Col):
-        return 0 if isinstance(node.target, IntegerField) else places_of(node.target, connection)
+        field = node.target.output_field if node.target.generated else node.target
+        return 0 if isinstance(field, IntegerField) else places_of(field, connection)
     if type(node) is ex.Value:
         return _places_of_value(node.value)
     if type(node) is aggregates.Count:

@@ -147,6 +147,7 @@ def schemas_compute_as_queries_do():
     for it in Booking.objects.all():
         assert it.tax == (it.net * 19 / 100).quantize(CENT, ROUND_HALF_UP), it.net
     assert Booking.objects.get(net="2.50", tax="0.48")
+    assert str(Booking.objects.filter(net__lte="0.10").aggregate(it=Sum("tax"))["it"]) == "0.11"
 
     booking = Booking(net=Decimal(5), deposit=Decimal("2.50"))
     booking.validate_constraints()
