@@ -13,8 +13,9 @@ from __future__ import annotations
 
 import asyncio
 import importlib
+import inspect
 from collections import deque
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from functools import cache, partial, wraps
 from types import SimpleNamespace
@@ -26,6 +27,7 @@ from sqlalchemy.dialects.sqlite.aiosqlite import AsyncAdapt_aiosqlite_connection
 from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
 from sqlalchemy.event import registry
 from sqlalchemy.sql import ddl
+from sqlalchemy.sql.compiler import SQLCompiler
 from sqlalchemy.util import concurrency
 
 from dqlite import exceptions
@@ -35,6 +37,7 @@ DdlBlock: TypeAlias = Callable[[Any, Any, Any], Block]
 
 OVERRIDDEN: Final[dict[type, tuple[str, ...]]] = {
     SQLiteDialect_pysqlite: ("_get_server_version_info", "_set_connection_characteristics"),
+    SQLCompiler: ("_deliver_insertmanyvalues_batches",),
     connectors.AsyncAdapt_dbapi_cursor: ("_executemany_async",),
 }
 if hasattr(connectors, "AsyncAdapt_terminate"):  # from 2.0.44 on
@@ -53,6 +56,49 @@ class AdapterWithMutex(AsyncAdapt_aiosqlite_connection):
         """Adapt an open connection."""
         super().__init__(dbapi, connection)
         self._execute_mutex = asyncio.Lock()  # the base class of SQLAlchemy 2.0 has none
+
+
+class InsertOfRows:
+    """A call of the compiler's ``_deliver_insertmanyvalues_batches``."""
+
+    def __init__(self, compiler: Any, args: tuple[Any, ...], kw: dict[str, Any]) -> None:
+        """Take the arguments by their names, because their positions differ among the versions."""
+        base: Any = SQLCompiler
+        self._deliver = base._deliver_insertmanyvalues_batches
+        self._arguments = _signature(self._deliver).bind(compiler, *args, **kw).arguments
+        for name in "statement", "parameters", "sort_by_parameter_order":
+            if name not in self._arguments:
+                raise _unsupported("SQLAlchemy", f"the argument {name}")  # noqa: EM101
+
+        _require(compiler, "_insertmanyvalues")
+        self._form = compiler._insertmanyvalues
+        self.sql: str = self._arguments["statement"]
+        self.rows: Sequence[Sequence[object]] = self._arguments["parameters"]
+
+    def is_plain(self) -> bool:
+        """Return whether the rows differ only in VALUES, and no key matches their results."""
+        form = self._form
+        _require(form, "sentinel_columns", "includes_upsert_behaviors", "is_default_expr")
+        _require(form, "num_positional_params_counted")
+        if form.sentinel_columns or form.includes_upsert_behaviors or form.is_default_expr:
+            return False
+
+        # The first row would give its other parameters, such as those of RETURNING, to all rows.
+        return form.num_positional_params_counted == len(self.rows[0])
+
+    def keep_returned_order(self) -> None:
+        """Let many rows share a statement, although their results must have their order."""
+        self._arguments["sort_by_parameter_order"] = False
+
+    def statements(self, part: slice) -> Iterator[Any]:
+        """Return SQLAlchemy's statements for some of the rows."""
+        arguments = dict(self._arguments)
+        for name in arguments.keys() & {"parameters", "compiled_parameters"}:
+            arguments[name] = arguments[name][part]
+        return self._deliver(**arguments)
+
+
+_signature = cache(inspect.signature)
 
 
 def check_overrides() -> None:

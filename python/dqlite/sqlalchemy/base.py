@@ -22,7 +22,7 @@ from dqlite._frameworks.read_committed import BUSY_TIMEOUT_S, READ_COMMITTED, is
 from dqlite._sql.text import HAS_BUILT_IN_FUNCTIONS, OWN_PREFIX
 from dqlite.aio._discovery.dial_bridge import DialBridgeThread, RedirectPolicy, reject_all
 from dqlite.aio._discovery.leader_request import DialFunc
-from dqlite.sqlalchemy import _errors, _migrations, _private, _transactions
+from dqlite.sqlalchemy import _errors, _inserts, _migrations, _private, _transactions
 from dqlite.sqlalchemy._connection import EngineConnection, control_of, executor_of, session_state
 from dqlite.sqlalchemy._events import (
     create_all,
@@ -83,6 +83,8 @@ class BaseDialect(SQLiteDialect_pysqlite):
     """Whether the URL has ``data_dir``."""
     has_built_in_functions = True
     """Whether the server of the first connection has REGEXP; upstream servers do not."""
+    returns_rows_in_order = False
+    """Whether that server returns the rows of an INSERT in the order of its VALUES."""
 
     def __init__(self, session_mode: SessionMode | None = None, **kw: Any) -> None:
         """Accept arguments of ``create_engine``; options in the URL take precedence."""
@@ -223,6 +225,9 @@ class BaseDialect(SQLiteDialect_pysqlite):
             super().initialize(connection)
             found = connection.exec_driver_sql(HAS_BUILT_IN_FUNCTIONS).scalar_one()
         self.has_built_in_functions = bool(found)
+
+        version: Any = self.server_version_info
+        self.returns_rows_in_order = _inserts.returns_rows_in_order(version, is_upstream=not found)
 
     def on_connect(self) -> Any:
         """Return None. The functions that SQLite's dialect registers are built into nodes."""

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any
 
 from sqlalchemy import exc, types
 from sqlalchemy.dialects.sqlite import base as sqlite
 
 from dqlite._frameworks.locking import Lock
-from dqlite.sqlalchemy import _locking
+from dqlite.sqlalchemy import _inserts, _locking, _private
 
 __all__ = ["DqliteCompiler", "DqliteTypeCompiler"]
 
@@ -29,6 +30,9 @@ class DqliteCompiler(sqlite.SQLiteCompiler):
     def __str__(self) -> str:
         """Return the SQL without the marks of FOR UPDATE."""
         return _locking.without_marks(super().__str__(), self.locks)
+
+    def _deliver_insertmanyvalues_batches(self, *args: Any, **kw: Any) -> Iterator[Any]:
+        return _inserts.statements(self, _private.InsertOfRows(self, args, kw))
 
     def visit_regexp_match_op_binary(self, binary: Any, operator: Any, **kw: Any) -> str:
         """Return REGEXP, or a call of ``regexp_like`` if there are flags."""

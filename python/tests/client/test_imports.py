@@ -61,7 +61,7 @@ LAYERS = {
         sqlite3 apps reads retry _schedules tasks _copy management
     """,
     "dqlite.sqlalchemy": """
-        _private _url _connection _errors _locking
+        _private _url _connection _errors _locking _inserts
         _transactions _migrations _events
         types compiler base aio sqlite retry _alembic
     """,
