@@ -35,6 +35,12 @@ pub trait Host: Send + Sync + 'static {
         true
     }
 
+    /// Lets a grant grow that a statement can do without. Returns false at once, unless the host
+    /// has memory to spare.
+    fn lend_memory(&self, _old_bytes: u64, _new_bytes: u64) -> bool {
+        false
+    }
+
     /// Takes a part of a grant back, or all of it.
     fn shrink_grant(&self, _old_bytes: u64, _new_bytes: u64) {}
 

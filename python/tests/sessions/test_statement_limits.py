@@ -6,6 +6,7 @@ import subprocess
 import sys
 from contextlib import ExitStack, suppress
 from itertools import pairwise
+from pathlib import Path
 
 import pytest
 
@@ -192,6 +193,45 @@ def test_finished_statements_leave_their_memory_to_others(small, database):
         conn.execute("CREATE TABLE t AS SELECT zeroblob(2 << 20)")
 
 
+def last_page(conn, node, rows):
+    """Sort rows of 500 bytes. Return the MiB that the node has written to files meanwhile."""
+
+    def written():
+        return int(Path(f"/proc/{node.pid}/io").read_text().partition("wchar:")[2].split()[0])
+
+    values = f"{ENDLESS} SELECT i * 7919 % {rows} AS x, printf('%500d', i) FROM c LIMIT {rows}"
+    before = written()
+    page = conn.fetch(f"SELECT * FROM ({values}) ORDER BY x LIMIT 2 OFFSET {rows - 2}")
+    assert [row["x"] for row in page] == [rows - 2, rows - 1]
+    return (written() - before) >> 20
+
+
+def test_sorted_page_borrows_spare_memory_and_then_uses_a_file(tmp_path, peak_kib_of):
+    with Cluster(tmp_path, size=1, memory_limit_bytes=256 << 20) as cluster:
+        (node,) = cluster.nodes
+        with dqlite.connect(cluster.url("a")) as conn, dqlite.connect(cluster.url("a")) as other:
+            # The node lends 16 MiB, so the second sort needs the memory of the first.
+            assert [last_page(it, node, 16_000) for it in (conn, other)] == [0, 0]
+
+            peak_kib = peak_kib_of(node.pid)
+            assert last_page(conn, node, 80_000) > 20
+            assert peak_kib_of(node.pid) - peak_kib < 24 << 10
+            assert last_page(other, node, 16_000) == 0
+
+
+def test_paused_loop_keeps_its_loan_until_it_ends(tmp_path, until):
+    values = f"{ENDLESS} SELECT i * 7919 % 16000, printf('%500d', i) FROM c LIMIT 16000"
+    endless = f"WITH kept AS MATERIALIZED ({values}) SELECT * FROM kept, kept AS again"
+    with Cluster(tmp_path, size=1, memory_limit_bytes=256 << 20) as cluster:
+        (node,) = cluster.nodes
+        with dqlite.connect(cluster.url("a")) as conn, dqlite.connect(cluster.url("a")) as paused:
+            paused.execute(endless).fetchone()
+            assert last_page(conn, node, 16_000) > 0
+
+            paused.close()
+            until(lambda: last_page(conn, node, 16_000) == 0)
+
+
 @pytest.mark.parametrize("sql", ["DROP TABLE t", "DELETE FROM t"])
 def test_emptying_a_table_writes_few_pages(conn, sql):
     conn.execute(f"CREATE TABLE t AS {ENDLESS} SELECT printf('%.900c', 'x') FROM c LIMIT 4000")
@@ -216,7 +256,8 @@ def test_temporary_files_leave_room_for_the_log(tmp_path, addresses, until):
                     conn.execute(f"CREATE TEMP TABLE z AS {MEGABYTES}")
                 conn.execute("CREATE TABLE t AS SELECT randomblob(10 << 20)")
                 values = f"{ENDLESS} SELECT randomblob(2000) AS x FROM c LIMIT 3000"
-                assert conn.fetchval(f"SELECT count(DISTINCT x) FROM ({values})") == 3000
+                groups = f"SELECT count(*) FROM (SELECT 1 FROM ({values}) GROUP BY x)"
+                assert conn.fetchval(groups) == 3000
                 assert conn.fetchval("SELECT * FROM kept") == 1
                 conn.executescript("INSERT INTO kept VALUES (zeroblob(25e6)); DROP TABLE kept")
         finally:

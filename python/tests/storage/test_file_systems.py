@@ -75,8 +75,8 @@ def test_large_sort_needs_only_the_data_directory(tmp_path, addresses, until):
     ):
         # 12 MB, far more than SQLite sorts in its cache.
         numbers = "with recursive c(i) as (select 1 union all select i + 1 from c limit 3000)"
-        distinct = "select count(distinct hex(randomblob(2000))) from c"
-        assert conn.fetchval(f"{numbers} {distinct}") == 3000
+        groups = "select count(*) from (select 1 from c group by hex(randomblob(2000)))"
+        assert conn.fetchval(f"{numbers} {groups}") == 3000
 
 
 @pytest.mark.cluster

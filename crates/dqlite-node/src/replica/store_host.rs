@@ -88,6 +88,10 @@ impl dqlite_store::Host for StoreHost {
         self.memory.grow_grant(request)
     }
 
+    fn lend_memory(&self, old_bytes: u64, new_bytes: u64) -> bool {
+        self.memory.lend(old_bytes, new_bytes)
+    }
+
     fn shrink_grant(&self, old_bytes: u64, new_bytes: u64) {
         self.memory.shrink_grant(old_bytes, new_bytes);
     }

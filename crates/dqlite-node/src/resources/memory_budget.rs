@@ -23,6 +23,8 @@ const STANDSTILL_TIMEOUT: Duration = Duration::from_secs(10);
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Queries are many once the grants have this part of the limit. See [`Grants::decide`].
 const CROWD_PARTS: u64 = 8;
+/// Loans end once the grants have this part of the limit, so loans alone make no crowd.
+const LOAN_PARTS: u64 = 2 * CROWD_PARTS;
 
 /// The memory that the process may use. The default has no limit.
 #[derive(Debug, Default)]
@@ -130,7 +132,7 @@ impl MemoryBudget {
     pub(crate) fn grow_grant(&self, request: &GrantRequest<'_>) -> bool {
         static FIRST_GRANT: Once = Once::new();
         let Some(limits) = self.limits() else {
-            self.grants.lock().add(request);
+            self.grants.lock().add(request.old_bytes, request.new_bytes);
             return true;
         };
         // Memory that a large statement has freed must not count against other writers.
@@ -160,6 +162,20 @@ impl MemoryBudget {
         // The cache goes only now. Queries that take turns would else keep it empty.
         let is_granted = || self.grants.lock().try_to_grow(request, limits) == Decision::Grant;
         self.reclaim(is_granted)
+    }
+
+    /// Grants more to a statement that can do without. This neither waits nor empties the cache.
+    pub(crate) fn lend(&self, old_bytes: u64, new_bytes: u64) -> bool {
+        let Some(limit) = self.limit().filter(|_| self.has_spare()) else {
+            return false;
+        };
+
+        let mut grants = self.grants.lock();
+        let fits = grants.total - old_bytes + new_bytes <= limit / LOAN_PARTS;
+        if fits {
+            grants.add(old_bytes, new_bytes);
+        }
+        fits
     }
 
     pub(crate) fn shrink_grant(&self, old_bytes: u64, new_bytes: u64) {
@@ -231,14 +247,14 @@ impl Grants {
         self.measure(anonymous_bytes().unwrap_or(0));
         let decision = self.decide(request, limits);
         if decision == Decision::Grant {
-            self.add(request);
+            self.add(request.old_bytes, request.new_bytes);
         }
         decision
     }
 
-    fn add(&mut self, request: &GrantRequest<'_>) {
-        self.total += request.new_bytes - request.old_bytes;
-        self.holders += u64::from(request.old_bytes == 0);
+    fn add(&mut self, old_bytes: u64, new_bytes: u64) {
+        self.total += new_bytes - old_bytes;
+        self.holders += u64::from(old_bytes == 0);
     }
 
     /// A session may have half of what the others leave, so the next session finds memory too.

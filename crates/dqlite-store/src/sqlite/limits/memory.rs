@@ -15,11 +15,15 @@ const LARGE_BASE_BYTES: u64 = 1 << 20;
 const LARGE_BLOCK_BYTES: u64 = 256 << 10;
 /// A statement that frees memory may exceed the limit of its session by this much.
 const RESERVE_BYTES: u64 = 4 << 20;
+/// A loan grows in steps of this size, so the host is seldom asked.
+const LOAN_STEP_BYTES: u64 = 1 << 20;
 
 thread_local! {
-    static USED: Cell<Usage> = const { Cell::new(Usage { bytes: 0, large_bytes: 0 }) };
+    static USED: Cell<Usage> = const { Cell::new(Usage::NONE) };
     static HAS_RESERVE: Cell<bool> = const { Cell::new(false) };
     static GRANT: RefCell<Option<Grant>> = const { RefCell::new(None) };
+    /// The grant of [`borrow`]. It ends with the running statement.
+    static LOAN: RefCell<Option<Grant>> = const { RefCell::new(None) };
 }
 
 #[derive(Clone, Copy)]
@@ -27,6 +31,8 @@ struct Usage {
     bytes: u64,
     /// The part that is in large blocks.
     large_bytes: u64,
+    /// The size of the loan. So much of the usage needs no other grant.
+    borrowed_bytes: u64,
 }
 
 /// The memory above the base that the host has granted to this thread.
@@ -67,6 +73,12 @@ impl Drop for Charge {
 }
 
 impl Usage {
+    const NONE: Self = Self {
+        bytes: 0,
+        large_bytes: 0,
+        borrowed_bytes: 0,
+    };
+
     /// The usage after a block has changed its size.
     const fn with(mut self, old_bytes: u64, new_bytes: u64) -> Self {
         // The node's own connections can move between threads.
@@ -81,12 +93,13 @@ impl Usage {
     }
 
     const fn needs_grant(self) -> bool {
-        self.bytes > BASE_BYTES || self.large_bytes > LARGE_BASE_BYTES
+        self.bytes > BASE_BYTES + self.borrowed_bytes || self.large_bytes > LARGE_BASE_BYTES
     }
 
     /// The grant that this many eighths of the usage would need.
     fn grant_for(self, eighths: u64) -> u64 {
-        let of_all = (self.bytes * eighths / 8).saturating_sub(BASE_BYTES);
+        let own_bytes = self.bytes.saturating_sub(self.borrowed_bytes);
+        let of_all = (own_bytes * eighths / 8).saturating_sub(BASE_BYTES);
         let of_large = (self.large_bytes * eighths / 8).saturating_sub(LARGE_BASE_BYTES);
         of_all.max(of_large)
     }
@@ -143,6 +156,41 @@ pub(crate) fn with_reserve<T>(work: impl FnOnce() -> T) -> T {
     result
 }
 
+/// Returns true if the running statement may take memory that only makes it faster. This never
+/// waits.
+///
+/// The loan covers all that the session uses. So the base stays free for what the statement needs.
+pub(crate) fn borrow() -> bool {
+    let mut used = USED.get();
+    if used.bytes < used.borrowed_bytes {
+        return true;
+    }
+    let Some(client) = running_client() else {
+        return false;
+    };
+
+    let bytes = used.bytes + LOAN_STEP_BYTES;
+    if !client.host.lend_memory(used.borrowed_bytes, bytes) {
+        return false;
+    }
+
+    let host = Arc::clone(&client.host);
+    LOAN.with_borrow_mut(|loan| loan.get_or_insert(Grant { host, bytes: 0 }).bytes = bytes);
+    used.borrowed_bytes = bytes;
+    USED.set(used);
+    true
+}
+
+/// Returns what the statement has borrowed. SQLite has freed that memory at its reset.
+pub(super) fn end_loan() {
+    let mut used = USED.get();
+    if used.borrowed_bytes > 0 {
+        used.borrowed_bytes = 0;
+        USED.set(used);
+        LOAN.set(None);
+    }
+}
+
 /// Returns true if a block of this thread may grow to `new_bytes`.
 pub(crate) fn admit(old_bytes: u64, new_bytes: u64) -> bool {
     // SQLite allocates all the time, so this is also the place to check the stack and the time.
@@ -197,10 +245,13 @@ fn reserve(needed: Usage) -> Result<(), Violation> {
 }
 
 /// Returns a grant to the host when half of the allowed memory is unused.
-fn shrink(grant: &mut Option<Grant>, used: Usage) {
+fn shrink(grant: &mut Option<Grant>, mut used: Usage) {
     let Some(kept) = grant else {
         return;
     };
+
+    // A database in memory needs its grant again after the loan.
+    used.borrowed_bytes = 0;
     if used.grant_for(16) > kept.bytes {
         return;
     }

@@ -111,6 +111,7 @@ impl Client {
         // Rusqlite panics if SQLite lacks the memory for the value of a column.
         let result = catch_unwind(AssertUnwindSafe(work));
         IS_RUNNING.set(false);
+        memory::end_loan();
         let violation = RUNNING.take().and_then(|running| running.violation.get());
 
         match (result, violation) {

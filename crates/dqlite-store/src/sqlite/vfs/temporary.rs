@@ -10,6 +10,7 @@ use std::slice;
 use rusqlite::ffi::{self, sqlite3_file};
 
 use super::file as main_file;
+use crate::sqlite::limits::memory;
 use crate::sqlite::limits::overflow_file::OverflowFile;
 use crate::sqlite::limits::temporary_file::TemporaryFile;
 
@@ -39,6 +40,14 @@ struct File {
 /// `file` is SQLite's memory for a new file, with the size and the alignment of a main file.
 pub(super) unsafe fn open(file: *mut sqlite3_file, flags: c_int) -> c_int {
     const { assert!(size_of::<File>() <= size_of::<main_file::File>()) };
+
+    // The b-tree of DISTINCT, IN, or ORDER BY with LIMIT has a cache of 2 MiB, which no setting
+    // changes. Beyond it, nearly each row costs the write and the read of a page. SQLite opens the
+    // file to make room in that cache. If the file is busy, SQLite lets the cache grow by one page,
+    // and tries again at the next.
+    if flags & ffi::SQLITE_OPEN_TRANSIENT_DB != 0 && memory::borrow() {
+        return ffi::SQLITE_BUSY;
+    }
 
     // SQLite opens the journal of statements and savepoints at 64 KiB, which many small
     // transactions reach. It opens other files only when its own cache is full.
