@@ -31,7 +31,7 @@ CLAUSES = ["", "", "", "", "OR IGNORE", "OR REPLACE", "OR REPLACE"]
 
 TRIGGER_STEPS = [
     "INSERT INTO audit (k, a) VALUES ({row}.k, {row}.a)",
-    "INSERT INTO audit (k, a) SELECT count(*), last_insert_rowid() FROM {other}",
+    "INSERT INTO audit (k, a) SELECT count(*), max(k) FROM {other}",
     "UPDATE {table} SET b = {value} WHERE k = {row}.k",
     "UPDATE {other} SET a = {row}.a WHERE k = {key}",
     "INSERT OR IGNORE INTO {other} (k, a) VALUES ({key}, {row}.b)",
@@ -59,7 +59,8 @@ WRITES = [
     "UPDATE {clause} {table} SET a = {value} WHERE {rows}",
     "UPDATE {clause} {table} SET a = b, b = a WHERE {rows}",
     "UPDATE {clause} {table} SET a = a, up = up WHERE {rows}",
-    "UPDATE {clause} {table} SET b = changes() + last_insert_rowid() WHERE {rows}",
+    # Once a trigger has written, further rows would get the `changes()` of the replay.
+    "UPDATE {clause} {table} SET b = changes() WHERE k = 2",
     "UPDATE {clause} {table} SET up = {parent} WHERE {rows}",
     "UPDATE {clause} {table} SET k = {key} WHERE {rows}",
     "UPDATE {clause} {table} SET k = k - 1 WHERE {rows}",

@@ -24,9 +24,13 @@ FIRST_SEED = int(os.environ.get("DQLITE_ROW_LOCK_SEED") or 0)
 TRANSACTIONS = 6
 MAX_STATEMENTS = 12
 
-COUNTERS = "SELECT changes(), total_changes(), last_insert_rowid()"
+# Hidden rowids can differ: SQLite uses that of a deleted row again, while row locks still reserve
+# it. `test_replays.py` checks `last_insert_rowid()`.
+COUNTERS = "SELECT changes(), total_changes()"
 # Without ORDER BY, the order of the rows also shows their hidden rowids.
-CONTENTS = [f"SELECT * FROM {table}" for table in [*TABLES, "audit", "sqlite_sequence"]]
+CONTENTS = [f"SELECT * FROM {table}" for table in [*TABLES, "audit"]]
+# An insert of no rows makes a sequence of 0, which a replay leaves out.
+CONTENTS.append("SELECT * FROM sqlite_sequence WHERE seq > 0 ORDER BY name")
 
 
 class Pair:
