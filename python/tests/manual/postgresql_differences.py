@@ -161,24 +161,19 @@ def _():
     yield ITEMS.alias(total=F("price") / 1 + Decimal("0.20")).filter(total=Decimal("0.30")).count
 
 
-@row('`F("price") % 1` for a price of 19.97', postgresql=[0.97], here=[0])
-def _():
-    add("price", Decimal("19.97"))
-    yield lambda: float(computed(F("price") % 1))
-
-
 @row("a division by zero", postgresql=[ERROR], here=[None])
 def _():
     add("stock", 1)
     yield lambda: computed(F("stock") / 0)
 
 
-@row("`Cast`", postgresql=[ERROR, 2, 36], here=[0, 1, 32])
+@row("`Cast`", postgresql=[ERROR, 2, 36, "5.00"], here=[0, 1, 32, "5"])
 def _():
-    ITEMS.create(name="tea", weight=1.7, code=uuid.uuid4())
+    ITEMS.create(name="tea", weight=1.7, code=uuid.uuid4(), price=5)
     yield lambda: computed(Cast("name", models.IntegerField()))
     yield lambda: computed(Cast("weight", models.IntegerField()))
     yield lambda: len(computed(Cast("code", models.TextField())))
+    yield lambda: computed(Cast("price", models.TextField()))
 
 
 @row("`Now()`", postgresql=[True], here=[False])

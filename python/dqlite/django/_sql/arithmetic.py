@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from django.db.models import expressions as ex
-from django.db.models.functions import Cast, Round
+from django.db.models.functions import Cast, Mod, Round
 
 from dqlite.django._sql import numeric
 from dqlite.django._sql.expressions import Compiled
@@ -30,6 +30,9 @@ def compiled(node: Any, compiler: Any, connection: Any) -> Compiled | None:
     kind = type(node)
     if kind in {Round, Cast}:
         return _rounded(node, compiler, connection)
+
+    if kind is Mod or (kind is ex.CombinedExpression and node.connector == node.MOD):
+        return _remainder(node, compiler, connection)
 
     # SQLite stores 5.00 as an integer, and half of that would be 2.
     if kind is ex.CombinedExpression and node.connector == node.DIV and numeric.is_decimal(node):
@@ -86,9 +89,13 @@ class _Unrounded(ex.Expression):
         node = self.source.copy()
         if not getattr(node, "distinct", False):
             sources = node.get_source_expressions()
-            steps = [_Unrounded(it) if type(it) is ex.CombinedExpression else it for it in sources]
+            steps = [_Unrounded(it) if _is_step(it) else it for it in sources]
             node.set_source_expressions(steps)
         return node.as_sqlite(compiler, connection)
+
+
+def _is_step(node: Any) -> bool:
+    return type(node) is ex.CombinedExpression and node.connector in {node.ADD, node.SUB, node.MUL}
 
 
 def _rounded(node: Any, compiler: Any, connection: Any) -> Compiled | None:
@@ -108,3 +115,14 @@ def _rounded(node: Any, compiler: Any, connection: Any) -> Compiled | None:
     sql, params = compiler.compile(source)
     units = f"round(round(({sql}) * 1e{wanted}, {digits}))"
     return f"CAST({units} / 1e{wanted} AS NUMERIC)", params
+
+
+def _remainder(node: Any, compiler: Any, connection: Any) -> Compiled | None:
+    """Return the SQL of ``%`` or ``Mod``. With binary fractions, 10.00 is no multiple of 0.05."""
+    places = numeric.places(node, connection)
+    if not places:
+        return None
+
+    left, right = map(compiler.compile, node.get_source_expressions())
+    units = f"round(({left[0]}) * 1e{places}) %% round(({right[0]}) * 1e{places})"
+    return f"CAST(({units}) / 1e{places} AS NUMERIC)", (*left[1], *right[1])

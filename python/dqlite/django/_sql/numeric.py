@@ -18,14 +18,14 @@ from django.db.models.sql import Query
 _MAX_PLACES: Final = 290
 """With more, the SQL that rounds would overflow."""
 
-_CHOICES: Final = frozenset(
+_KEEPING_PLACES: Final = frozenset(
     {
         *(aggregates.Min, aggregates.Max, functions.Greatest, functions.Least),
-        *(functions.Abs, functions.Coalesce, functions.NullIf),
+        *(functions.Abs, functions.Mod, functions.Coalesce, functions.NullIf),
         *(functions.FirstValue, functions.LastValue, functions.Lag, functions.Lead),
     }
 )
-"""The functions whose result has the digits of one of their arguments."""
+"""The functions whose result has no more places than their arguments."""
 
 
 def places_of(field: Any, connection: Any) -> int | None:
@@ -121,10 +121,10 @@ def _operands(node: Any) -> list[Any]:
     if kind is ex.Case:
         return [node.default, *(case.result for case in node.cases)]
     if kind is ex.CombinedExpression:
-        is_arithmetic = node.connector in {node.ADD, node.SUB, node.MUL, node.DIV}
+        is_arithmetic = node.connector in {node.ADD, node.SUB, node.MUL, node.DIV, node.MOD}
         return [node.lhs, node.rhs] if is_arithmetic else []
     if kind in {ex.Ref, ex.ExpressionWrapper, ex.Window, functions.Round}:
         return node.get_source_expressions()[:1]
 
-    is_known_function = is_sum(node) or (kind in _CHOICES and not node.extra)
+    is_known_function = is_sum(node) or (kind in _KEEPING_PLACES and not node.extra)
     return node.source_expressions if is_known_function else []

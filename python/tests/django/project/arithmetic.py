@@ -21,7 +21,7 @@ from django.db.models import (
     When,
     Window,
 )
-from django.db.models.functions import Cast, Coalesce, Round
+from django.db.models.functions import Cast, Coalesce, Mod, Round
 from django.test.utils import CaptureQueriesContext
 
 HOST, NAME = sys.argv[1:]
@@ -93,6 +93,8 @@ def each_result_is_equal_to_its_parameter():
         (F("amount") + Decimal("0.2"), lambda it: it.amount + Decimal("0.2")),
         (F("amount") * F("count") - third, lambda it: it.amount * 2),
         (F("amount") * F("rate"), lambda it: it.amount * it.rate),
+        (-F("amount") % 1 + 1, lambda it: -it.amount % 1 + 1),
+        (Mod("amount", Decimal("0.05")), lambda it: it.amount % Decimal("0.05")),
     ]:
         payments = PAYMENTS.annotate(result=expression)
         for payment in payments[:40]:
