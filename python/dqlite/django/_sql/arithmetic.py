@@ -63,8 +63,8 @@ def with_places(convert: _Converter, node: Any, connection: Any) -> _Converter:
         if number is None or not number.is_finite():
             return number
 
-        # A later part of a union can have more places.
-        shown = number.quantize(unit, context=_EXACT)
+        # The plus turns -0.00 into 0.00. A later part of a union can have more places.
+        shown = _EXACT.plus(number.quantize(unit, context=_EXACT))
         return shown if shown == number else number
 
     return converter

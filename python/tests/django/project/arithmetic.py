@@ -112,6 +112,9 @@ def results_have_the_places_of_their_fields():
     assert (str(found["sum"]), str(found["most"])) == ("5.30", "5.00")
     assert str(PAYMENTS[:2].aggregate(it=Sum("amount"))["it"]) == "0.30"
 
+    nothing = F("amount") * 3 - Decimal("0.1") - Decimal("0.2")
+    assert str(PAYMENTS.annotate(it=-nothing).first().it) == "0.00"
+
     running = PAYMENTS.annotate(so_far=Window(Sum("amount"), order_by="pk"))
     assert [str(it.so_far) for it in running] == ["0.10", "0.30", "5.30"]
     assert running.filter(so_far=Decimal("0.3")).count() == 1
