@@ -211,8 +211,9 @@ impl Link {
         self.channel.is_open()
     }
 
-    /// Polls briefly for a node on this machine. Returns true if there is something to read.
-    fn answers_at_once(&mut self) -> bool {
+    /// Polls briefly for a node on this machine, before a thread sleeps until its reply. Returns
+    /// true if there is something to read. After failures it polls less and less often.
+    pub fn answers_at_once(&mut self) -> bool {
         let poll = || is_readable_within(self.socket.as_fd(), busy_poll::WINDOW);
         !self.is_tcp && self.busy_poll.attempt(poll)
     }

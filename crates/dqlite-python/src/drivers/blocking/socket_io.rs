@@ -64,7 +64,15 @@ struct Wait<'a> {
 
 /// Both methods return `None` if the waker is readable.
 impl Wait<'_> {
-    fn as_thread(&self, link: &Link, writes: bool) -> Result<Option<Ready>, WaitError> {
+    fn as_thread(&self, link: &mut Link, writes: bool) -> Result<Option<Ready>, WaitError> {
+        // A greenlet must not poll like this: the others run only while it waits in gevent.
+        if !writes && link.answers_at_once() {
+            return Ok(Some(Ready {
+                readable: true,
+                writable: false,
+            }));
+        }
+
         let mut raised = None;
         let mut interrupt = || {
             raised = signalled();
@@ -115,7 +123,7 @@ fn broken(error: &dqlite_client::Error) -> WaitError {
 fn exchange_with(
     link: &mut Link,
     wait: &Wait<'_>,
-    poll: impl FnOnce(&Link, bool) -> Result<Option<Ready>, WaitError>,
+    poll: impl FnOnce(&mut Link, bool) -> Result<Option<Ready>, WaitError>,
 ) -> Result<(), WaitError> {
     let flushed = match link.flush() {
         Ok(flushed) => flushed,
