@@ -134,11 +134,6 @@ class Connection(SharedConnection[BlockingExecutor]):
         self._core.setup.on_connect = None if callback is None else partial(self._greet, callback)
 
     @property
-    def _statement_count(self) -> int:
-        """The number of statements so far."""
-        return self._core.statements
-
-    @property
     def transaction_broken(self) -> bool:
         """Whether the open transaction can only be rolled back."""
         return self._core.broken
@@ -232,17 +227,20 @@ class Connection(SharedConnection[BlockingExecutor]):
 
         rows = conn.fetch("SELECT id, name FROM users WHERE age > ?", 30)
         """
-        rows: list[_native.Record] = self._perform(self._core.projections.all, sql, args, timeout)
+        core, control = self._core, self._control
+        rows: list[_native.Record] = core.run(core.projections.all, sql, args, timeout, control)
         return rows
 
     def fetchrow(self, sql: str, *args: Any, timeout: Timeout = ...) -> _native.Record | None:
         """Return the first row, or None if there is none."""
-        row: _native.Record | None = self._perform(self._core.projections.first, sql, args, timeout)
+        core, control = self._core, self._control
+        row: _native.Record | None = core.run(core.projections.first, sql, args, timeout, control)
         return row
 
     def fetchval(self, sql: str, *args: Any, column: int = 0, timeout: Timeout = ...) -> Any:
         """Return one cell of the first row, or None if there is no row."""
-        return self._perform(self._core.projections.cell(column), sql, args, timeout)
+        core = self._core
+        return core.run(core.projections.cell(column), sql, args, timeout, self._control)
 
     def fetchmany(
         self, sql: str, sets: Iterable[Params], *, timeout: Timeout = ...
@@ -721,16 +719,6 @@ class Connection(SharedConnection[BlockingExecutor]):
         """Run one statement and return its result in the shape of `projection`."""
         return self._core.run(projection, sql, args, timeout, self._control if begins else None)
 
-    def _run_streamed(
-        self, sql: str, params: tuple[Any, ...], shape: Shape, timeout: Timeout
-    ) -> tuple[_native.Result | _native.Stream | None, _native.Connection | None]:
-        """Run one statement; return the result and its session."""
-        core = self._core
-        projection = core.projections.streamed(shape)
-        answer = core.run(projection, sql, params, timeout, self._control)
-        self._count_changes(answer)
-        return answer, core.session
-
     def _run_each(
         self, sql: str, sets: Iterable[Params], shape: Shape, timeout: Timeout
     ) -> BatchResult:
@@ -753,10 +741,6 @@ class Connection(SharedConnection[BlockingExecutor]):
             self, "immediate", force_rollback=False, timeout=timeout, is_part_of_call=True
         )
 
-    def _check_outside_call(self) -> None:
-        """Raise InterfaceError in the middle of a call of this thread."""
-        self._core.check_outside_call()
-
     def _check_outside_read(self, stream: _native.Stream) -> None:
         """Raise InterfaceError while this thread waits for rows of a stream."""
         if self._core.awaited is stream:
@@ -764,7 +748,7 @@ class Connection(SharedConnection[BlockingExecutor]):
 
     def _last_insert_rowid(self, statement: int) -> int | None:
         """Return the last row id, if statement number `statement` was the last."""
-        if self.closed or statement != self._statement_count:
+        if self.closed or statement != self._core.statements:
             return None
         cell = self._core.projections.cell(0)
         rowid: int | None = self._perform(cell, LAST_ROWID, (), begins=False)

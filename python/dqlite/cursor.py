@@ -9,7 +9,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final
 
 from dqlite import _native, arrow
-from dqlite._core.cursor import StreamedCursor
+from dqlite._core.cursor import ALL_ROWS, StreamedCursor
 from dqlite._core.finalizer import skipped_at_exit
 from dqlite._core.options import Timeout
 from dqlite._core.unread_rows import RowMaker, UnreadRows
@@ -88,21 +88,7 @@ class Cursor(StreamedCursor):
     ) -> Cursor:
         """Run one statement, drop the previous result, and return this cursor."""
         self._reset()
-        shape = self._shape()
-        answer, session = self._connection._run_streamed(
-            sql, arguments(params, more), shape or "tuple", timeout
-        )
-
-        if not isinstance(answer, _native.Stream):
-            self._take(answer)
-        elif session is not None:
-            self._take_stream(answer, session)
-        if shape is None:
-            self._unread.make = self._maker()
-
-        result = self._result
-        has_rows = result is not None and result.columns is not None and result.lastrowid is None
-        self._returning = (sql, self._connection._statement_count) if has_rows else None
+        self._run_statement(sql, arguments(params, more), timeout)
         return self
 
     def executemany(self, sql: str, sets: Iterable[Params], /, *, timeout: Timeout = ...) -> Cursor:
@@ -130,7 +116,7 @@ class Cursor(StreamedCursor):
 
     def fetchall(self) -> list[Any]:
         """Return the remaining rows."""
-        return self._all()
+        return self._many(ALL_ROWS)
 
     def fetch_arrow(
         self, *, batch_rows: int = arrow.BATCH_ROWS, types: arrow.ColumnTypes | None = None
@@ -227,6 +213,25 @@ class Cursor(StreamedCursor):
         """Close it."""
         self.close()
 
+    def _run_statement(self, sql: str, args: tuple[Any, ...], timeout: Timeout) -> None:
+        """Run one statement and keep its result. The caller has dropped the previous one."""
+        shape, connection = self._shape(), self._connection
+        core = connection._core
+        projection = core.projections.streamed(shape or "tuple")
+        answer = core.run(projection, sql, args, timeout, connection._control)
+
+        if isinstance(answer, _native.Stream):
+            self._take_stream(answer, core.session)
+        else:
+            connection._count_changes(answer)
+            self._take(answer)
+        if shape is None:
+            self._unread.make = self._maker()
+
+        result = self._result
+        has_rows = result is not None and result.columns is not None and result.lastrowid is None
+        self._returning = (sql, core.statements) if has_rows else None
+
     def _shape(self) -> Shape | None:
         """Return the row type that the decoder creates; None if `_maker` makes the rows."""
         return "tuple" if self.row_factory is None else shape_of(self.row_factory)
@@ -253,7 +258,7 @@ class Cursor(StreamedCursor):
     def _reset(self) -> None:
         """Drop the previous result; ClosedError after `close`."""
         self._check()
-        self._connection._check_outside_call()  # the interrupted call may be reading that result
+        self._connection._core.check_outside_call()  # that call may be reading the result
         if self._result is not None:
             self._take(None)
         if self._source is not None:

@@ -136,7 +136,7 @@ def shape_of(factory: RowFactory | None) -> Shape | None:
         text = f"row_factory must be callable or None, got {type(factory).__name__}"
         raise ProgrammingError(text)
     try:
-        return _SHAPES.get(usable(factory))
+        return _SHAPES.get(factory) or _SHAPES.get(usable(factory))
     except TypeError:  # a callable that cannot be hashed
         return None
 

@@ -233,7 +233,7 @@ class WriteTransactionControl(TransactionControl):
 
     def begin_before(self, verb: str, *, writes: bool) -> str | None:
         """Return the BEGIN that must precede a statement outside a transaction, or None."""
-        if self.session_mode == "auto" and not writes:
+        if self._session_mode == "auto" and not writes:
             return None
         return super().begin_before(verb, writes=writes)
 

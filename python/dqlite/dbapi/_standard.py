@@ -58,7 +58,7 @@ class Cursor(cursor.Cursor):
         if row_id is None:
             return None
         if row_id.value is None and row_id is owner.row_id and owner.address is not None:
-            row_id.value = owner._last_insert_rowid(owner._statement_count)
+            row_id.value = owner._last_insert_rowid(owner._core.statements)
         return row_id.value
 
     def execute(self, sql: str, params: Any = (), /, *, timeout: Timeout = ...) -> cursor.Cursor:

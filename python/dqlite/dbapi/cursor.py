@@ -42,7 +42,10 @@ class Cursor(cursor.Cursor):
         """
         if self._declared or self._parses:
             self._ask_declared_types(sql, timeout)
-        super().execute(sql, *one_set(self._adapted(sql, params)), timeout=timeout)
+        args = one_set(self._adapted(sql, params))
+
+        self._reset()
+        self._run_statement(sql, args, timeout)
         return self
 
     def executemany(self, sql: str, sets: Iterable[Params], /, *, timeout: Timeout = ...) -> Cursor:

@@ -8,7 +8,7 @@ from dqlite import dbapi
 
 
 @pytest.mark.parametrize("consistency", ["leader", "fresh"])
-@pytest.mark.parametrize(("has_logger", "max_calls"), [(False, 72), (True, 90)])
+@pytest.mark.parametrize(("has_logger", "max_calls"), [(False, 64), (True, 76)])
 def test_query_makes_few_calls(url, consistency, has_logger, max_calls):
     def count(frame, event, _):
         if event == "call" and frame.f_globals["__name__"].startswith("dqlite"):

@@ -176,9 +176,9 @@ class SessionState(ABC):
         session = self.session
         if self._is_broken or self.near.is_moving:
             return True
-        if session is None or session.closed:
-            return self._has_lost_transaction()
-        return session.in_transaction
+        if session is None or not session.in_transaction:
+            return False
+        return not session.closed or self._has_lost_transaction()
 
     @property
     def holds_write_lock(self) -> bool:

@@ -9,7 +9,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
 from dqlite import _native
-from dqlite._core.cursor import BatchResult, CursorBase, Description
+from dqlite._core.cursor import ALL_ROWS, BatchResult, CursorBase, Description
 from dqlite._sql.parameters import Params
 from dqlite.aio._pending import PendingResult
 from dqlite.dbapi import PARSE_COLNAMES
@@ -101,7 +101,7 @@ class Cursor(CursorBase):
 
     async def fetchall(self) -> list[Any]:
         """Return the remaining rows."""
-        return self._all()
+        return self._many(ALL_ROWS)
 
     async def close(self) -> None:
         """Drop the result; idempotent."""
