@@ -17,9 +17,6 @@ Shape: TypeAlias = Literal["record", "tuple", "list", "dict"]
 ALL_ROWS: Final = sys.maxsize
 """The number of rows that `fetchall` wants."""
 
-_NO_ROWS: Final = UnreadRows()
-"""What all cursors have before their first statement. A fetch must not change it."""
-
 
 class BatchResult:
     """The combined result of one statement with many parameter sets."""
@@ -57,7 +54,7 @@ class CursorBase:
         """Start without a result."""
         self._closed = False
         self._result: _native.Result | BatchResult | None = None
-        self._unread = _NO_ROWS
+        self._unread = UnreadRows()
         self._lastrowid: int | None = None
         self._changed = -1
 

@@ -42,7 +42,6 @@ class Cursor(StreamedCursor):
     def __init__(self, connection: Connection | None, factory: RowFactory | None = None) -> None:
         """Made by `Connection.execute` and `Connection.cursor`; `factory` receives tuples."""
         super().__init__()
-        self._unread = UnreadRows()  # a fetch changes it, also before the first statement
         self._connection = connection
         self._factory = factory
         self._pending: tuple[str, tuple[Any, ...]] | None = None

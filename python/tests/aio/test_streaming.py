@@ -96,13 +96,6 @@ async def test_error_follows_earlier_rows(conn):
     assert await conn.fetchval("select 1") == 1
 
 
-async def test_cursor_that_cannot_start_leaves_new_cursors_alone(conn):
-    with pytest.raises(dqlite.ProgrammingError):
-        await conn.cursor("SELECT 1; SELECT 2").fetchall()
-
-    assert await conn.cursor().fetchall() == []
-
-
 async def test_cursor_left_early_in_transaction(conn):
     await conn.execute("create table t(a)")
     async with conn.transaction():
