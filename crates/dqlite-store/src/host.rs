@@ -138,6 +138,8 @@ pub struct GrantRequest<'a> {
     pub old_bytes: u64,
     /// The grant that it needs.
     pub new_bytes: u64,
+    /// What it has from [`Host::lend_memory`]. That does not return while the session waits.
+    pub borrowed_bytes: u64,
     /// True if its statement writes, or is part of a transaction that has written.
     pub is_writing: bool,
     /// Returns false once the statement must not wait any longer.

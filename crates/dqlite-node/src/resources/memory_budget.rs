@@ -147,9 +147,10 @@ impl MemoryBudget {
                 Decision::Wait => {}
             }
 
-            grants.of_waiters += request.old_bytes;
+            let own_bytes = request.old_bytes + request.borrowed_bytes;
+            grants.of_waiters += own_bytes;
             self.grant_returned.wait_for(&mut grants, CHECK_INTERVAL);
-            grants.of_waiters -= request.old_bytes;
+            grants.of_waiters -= own_bytes;
             let moved = grants.last_end.map_or(begun, |it| it.max(begun));
             drop(grants);
 
@@ -259,7 +260,7 @@ impl Grants {
 
     /// A session may have half of what the others leave, so the next session finds memory too.
     const fn decide(&self, request: &GrantRequest<'_>, limits: Limits) -> Decision {
-        let others = self.total - request.old_bytes;
+        let others = self.total - request.old_bytes - request.borrowed_bytes;
 
         // One more of many queries leaves the memory above the limit to writers. It also leaves
         // room for the queries that have begun: each may have read such a value, and then needs as
@@ -312,6 +313,7 @@ mod tests {
     /// The decision of a node with a limit of 800, and so a ceiling of 1,000.
     fn decide(grants: &Grants, old_bytes: u64, new_bytes: u64, is_writing: bool) -> Decision {
         let request = GrantRequest {
+            borrowed_bytes: 0,
             old_bytes,
             new_bytes,
             is_writing,
@@ -332,6 +334,26 @@ mod tests {
             assert_eq!(decide(&grants, 0, 101, true), Decision::Wait);
             assert_eq!(decide(&grants, 0, 100, true), Decision::Grant);
         }
+    }
+
+    #[test]
+    fn session_does_not_wait_for_its_own_loan() {
+        let grants = Grants {
+            total: 50,
+            rest: 600,
+            ..Grants::default()
+        };
+        assert_eq!(decide(&grants, 0, 200, true), Decision::Wait);
+
+        let request = GrantRequest {
+            old_bytes: 0,
+            new_bytes: 200,
+            borrowed_bytes: 50,
+            is_writing: true,
+            may_wait: &|| true,
+        };
+        let decision = grants.decide(&request, Limits::new(800, None));
+        assert_eq!(decision, Decision::Grant);
     }
 
     #[test]

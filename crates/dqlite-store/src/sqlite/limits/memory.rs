@@ -120,6 +120,7 @@ impl Grant {
         // allocation can roll back a transaction that its client wants to keep.
         let must_end = || client.must_end() && client.interrupt.allows_rollback();
         let is_granted = self.host.grow_grant(&GrantRequest {
+            borrowed_bytes: USED.get().borrowed_bytes,
             old_bytes: self.bytes,
             new_bytes: bytes,
             is_writing: client.is_writing.load(Relaxed),
