@@ -16,7 +16,7 @@ from django.db.models.functions import Round
 from django.db.transaction import Atomic, atomic
 
 from dqlite import _native
-from dqlite.django._sql import letter_case, numeric
+from dqlite.django._sql import decimals, letter_case, numeric
 
 __all__ = ["DatabaseSchemaEditor"]
 
@@ -88,10 +88,11 @@ class DatabaseSchemaEditor(sqlite.DatabaseSchemaEditor):
         return letter_case.for_schema(base.db_default_sql, field)
 
     def _column_generated_sql(self, field: Any) -> Any:
-        """Round a generated decimal to its places, as a write does with any other."""
-        places = numeric.places_of(field.output_field, self.connection)
-        if places is not None:
-            field = copy.copy(field)
+        """Round a generated number to the places of its column, as a write does."""
+        field, places = copy.copy(field), numeric.places_of(field.output_field, self.connection)
+        if places is None:
+            field.expression = decimals.whole(field.output_field, field.expression)
+        else:
             field.expression = Round(field.expression, places)
         return super()._column_generated_sql(field)  # pyright: ignore[reportAttributeAccessIssue]
 

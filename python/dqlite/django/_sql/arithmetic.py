@@ -9,8 +9,10 @@ from __future__ import annotations
 
 import decimal
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
+from django.db.models import FloatField
 from django.db.models import expressions as ex
 from django.db.models.functions import Cast, Mod, Round
 
@@ -20,6 +22,9 @@ from dqlite.django._sql.expressions import Compiled
 _Converter = Callable[[Any, Any, Any], decimal.Decimal | None]
 
 _EXACT: Final = decimal.Context(prec=decimal.MAX_PREC)
+
+_MAX_SCALED_PLACES: Final = 8
+"""With more places, an ordinary amount has too many units for a binary fraction."""
 
 _RIGHT_DIGITS: Final = 6
 """So many digits behind the last place count as right if the exact places are unknown."""
@@ -39,6 +44,10 @@ def compiled(node: Any, compiler: Any, connection: Any) -> Compiled | None:
         node = node.copy()
         node.lhs = ex.Func(node.lhs, template="CAST(%(expressions)s AS REAL)")
         return node.as_sqlite(compiler, connection)
+
+    # A column of a union stands for the first part, and later parts can have more places.
+    if getattr(getattr(compiler.query, "inner_query", None), "combinator", None):
+        return None
 
     # Django calls the sum inside a window a float, so nothing comes between that call and OVER.
     is_sum = (kind is ex.Window or numeric.is_sum(node)) and numeric.has_decimal_label(node)
@@ -101,28 +110,36 @@ def _is_step(node: Any) -> bool:
 def _rounded(node: Any, compiler: Any, connection: Any) -> Compiled | None:
     """Return the SQL of a ``Round`` or a ``Cast`` that rounds halves away from zero."""
     source = node.get_source_expressions()[0]
-    wanted = numeric.wanted_places(node, connection)
-    if wanted is None or not (type(node) is Cast or numeric.is_decimal(source)):
+    wanted, exact = numeric.wanted_places(node, connection), numeric.places(source, connection)
+    if wanted is None or wanted > _MAX_SCALED_PLACES or (exact is not None and exact <= wanted):
         return None
 
-    # A whole number may have more digits than a binary fraction keeps.
-    exact = numeric.places(source, connection)
-    if type(node) is Cast and (exact <= wanted if exact is not None else wanted == 0):
+    # A text that is cast to a whole number may have more digits than a binary fraction keeps.
+    if not (numeric.is_decimal(source) or (type(node) is Cast and wanted > 0)):
         return None
 
     # The number nearest to 0.075 is smaller, and SQLite rounds it down. But 7.5 is exact.
-    digits = _RIGHT_DIGITS if exact is None else max(exact - wanted, 0)
-    sql, params = compiler.compile(source)
-    units = f"round(round(({sql}) * 1e{wanted}, {digits}))"
-    return f"CAST({units} / 1e{wanted} AS NUMERIC)", params
+    digits = _RIGHT_DIGITS if exact is None else exact - wanted
+    units = f"round(round((%(expressions)s) * 1e{wanted}, {digits}))"
+    return _call(f"CAST({units} / 1e{wanted} AS NUMERIC)", source).as_sql(compiler, connection)
 
 
 def _remainder(node: Any, compiler: Any, connection: Any) -> Compiled | None:
     """Return the SQL of ``%`` or ``Mod``. With binary fractions, 10.00 is no multiple of 0.05."""
     places = numeric.places(node, connection)
-    if not places:
+    if not places or places > _MAX_SCALED_PLACES:
         return None
 
-    left, right = map(compiler.compile, node.get_source_expressions())
-    units = f"round(({left[0]}) * 1e{places}) %% round(({right[0]}) * 1e{places})"
-    return f"CAST(({units}) / 1e{places} AS NUMERIC)", (*left[1], *right[1])
+    in_units = partial(_call, f"round((%(expressions)s) * 1e{places})")
+    template = f"CAST(mod(%(expressions)s) / 1e{places} AS NUMERIC)"
+    remainder = _call(template, *map(in_units, node.get_source_expressions()))
+    return remainder.as_sql(compiler, connection)
+
+
+def _call(template: str, *arguments: Any) -> Any:
+    """Return SQL around some expressions.
+
+    Django's functions know that a subquery with ``kind__in=[]`` is NULL. If we compiled such an
+    argument ourselves, its exception would make the whole condition around it false.
+    """
+    return ex.Func(*arguments, template=template, output_field=FloatField())

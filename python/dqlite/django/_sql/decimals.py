@@ -10,7 +10,7 @@ from __future__ import annotations
 import decimal
 from typing import Any, Final
 
-from django.db.models import Case, Expression, IntegerField, Value
+from django.db.models import Case, Expression, Func, IntegerField, Value
 from django.db.models.expressions import Col
 from django.db.models.functions import Round
 
@@ -63,9 +63,20 @@ def rounding(field: Any, connection: Any) -> Any:
 
 
 def whole(field: Any, value: Any) -> Any:
-    """Round an expression of decimals for a column of integers, which would keep its fraction."""
-    is_expression = isinstance(field, IntegerField) and hasattr(value, "as_sql")
-    return Round(value) if is_expression and numeric.is_decimal(value) else value
+    """Round an expression for a column of integers, which would keep the fraction of a decimal."""
+    is_expression = isinstance(field, IntegerField) and hasattr(value, "resolve_expression")
+    return _Whole(value, output_field=field) if is_expression else value
+
+
+class _Whole(Func):
+    """Decides late, because the expression of a generated field is not resolved yet."""
+
+    def as_sql(  # pyright: ignore[reportIncompatibleMethodOverride]
+        self, compiler: Any, connection: Any
+    ) -> Compiled:
+        (source,) = self.source_expressions
+        has_fraction = numeric.is_decimal(source) and numeric.places(source, connection) != 0
+        return compiler.compile(Round(source) if has_fraction else source)
 
 
 class _RoundingField:

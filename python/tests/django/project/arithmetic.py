@@ -46,6 +46,15 @@ class Booking(models.Model):  # noqa: DJ008 - never shown
         output_field=models.DecimalField(max_digits=13, decimal_places=2),
         db_persist=True,
     )
+    points = models.GeneratedField(
+        expression=F("net") / 4, output_field=models.IntegerField(), db_persist=True
+    )
+    coins = models.DecimalField(max_digits=30, decimal_places=18, default=Decimal("595.87"))
+    all_coins = models.GeneratedField(
+        expression=F("coins") * 1,
+        output_field=models.DecimalField(max_digits=30, decimal_places=18),
+        db_persist=True,
+    )
 
     class Meta:
         app_label = "shop"
@@ -166,8 +175,29 @@ def columns_decide_how_to_divide_and_to_store():
     assert tens.aggregate(it=Sum("net", output_field=models.FloatField()) / 4)["it"] == 2.5
     assert tens.aggregate(it=Sum("percent", output_field=models.DecimalField()) / 4)["it"] == 4
 
+    third = Cast(F("net") / 3, models.DecimalField(max_digits=9, decimal_places=0))
+    assert tens.annotate(it=third).filter(it=3, points=3).exists()
+
     tens.update(percent=F("net") / 4)
     assert repr(tens.get().percent) == "3"
+
+
+def many_places_are_not_scaled():
+    tens = Booking.objects.filter(net=10, all_coins="595.87")
+    tens.update(coins="12.5")
+    assert Booking.objects.annotate(it=Mod("coins", 1)).get(net=10).it == Decimal("0.5")
+
+
+def empty_subquery_is_null():
+    none = OF_ORDER.filter(count__in=[]).values("amount")
+    for paid in Round(Subquery(none), 1), Mod(Subquery(none), 1):
+        orders = ORDERS.annotate(owed=F("total") - Coalesce(paid, Decimal(0)))
+        assert orders.get(owed__gt=0).owed == 5
+
+
+def sum_of_a_union_has_all_places():
+    parts = (Order.objects.annotate(it=F("total") * it).values("it") for it in (1, Decimal("1e-4")))
+    assert next(parts).union(*parts).aggregate(sum=Sum("it"))["sum"] == Decimal("5.0005")
 
 
 with connection.schema_editor() as editor:
@@ -183,3 +213,6 @@ sum_is_rounded_once()
 halves_round_away_from_zero()
 schemas_compute_as_queries_do()
 columns_decide_how_to_divide_and_to_store()
+many_places_are_not_scaled()
+empty_subquery_is_null()
+sum_of_a_union_has_all_places()
