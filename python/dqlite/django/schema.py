@@ -12,7 +12,7 @@ from typing import Any
 from django.db import Error
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 from django.db.backends.sqlite3 import schema as sqlite
-from django.db.models.functions import Round
+from django.db.models.functions import Cast
 from django.db.transaction import Atomic, atomic
 
 from dqlite import _native
@@ -93,7 +93,7 @@ class DatabaseSchemaEditor(sqlite.DatabaseSchemaEditor):
         if places is None:
             field.expression = decimals.whole(field.output_field, field.expression)
         else:
-            field.expression = Round(field.expression, places)
+            field.expression = Cast(field.expression, field.output_field)
         return super()._column_generated_sql(field)  # pyright: ignore[reportAttributeAccessIssue]
 
     def _check_foreign_keys(self) -> None:

@@ -121,7 +121,8 @@ def _rounded(node: Any, compiler: Any, connection: Any) -> Compiled | None:
     # The number nearest to 0.075 is smaller, and SQLite rounds it down. But 7.5 is exact.
     digits = _RIGHT_DIGITS if exact is None else exact - wanted
     units = f"round(round((%(expressions)s) * 1e{wanted}, {digits}))"
-    return _call(f"CAST({units} / 1e{wanted} AS NUMERIC)", source).as_sql(compiler, connection)
+    kind = "INTEGER" if type(node) is Cast and wanted == 0 else "NUMERIC"
+    return _call(f"CAST({units} / 1e{wanted} AS {kind})", source).as_sql(compiler, connection)
 
 
 def _remainder(node: Any, compiler: Any, connection: Any) -> Compiled | None:

@@ -8,6 +8,8 @@ reads as 0.20, but is not equal to it in a filter. Halves round away from zero.
 from __future__ import annotations
 
 import decimal
+from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 from django.db.models import Case, Expression, Func, IntegerField, Value
@@ -46,12 +48,7 @@ def rounded(value: Any, places: int, column: Col | None = None) -> Any:
 
     # `bulk_update` has a branch for each row. Their parameters need no SQL.
     if type(value) is Case:
-        case: Any = value.copy()
-        case.cases = [when.copy() for when in case.cases]
-        for when in case.cases:
-            when.result = rounded(when.result, places, column)
-        case.default = rounded(case.default, places, column)
-        return case
+        return _with_results(value, lambda it: rounded(it, places, column))
 
     return _Rounded(value, places, column) if hasattr(value, "as_sql") else value
 
@@ -68,15 +65,34 @@ def whole(field: Any, value: Any) -> Any:
     return _Whole(value, output_field=field) if is_expression else value
 
 
+def _with_results(case: Any, change: Callable[[Any], Any]) -> Any:
+    """Return a copy of a ``Case`` with other results."""
+    case = case.copy()
+    case.cases = [when.copy() for when in case.cases]
+    for when in case.cases:
+        when.result = change(when.result)
+    case.default = change(case.default)
+    return case
+
+
 class _Whole(Func):
     """Decides late, because the expression of a generated field is not resolved yet."""
+
+    def __repr__(self) -> str:
+        """Let Django's errors show the user's expression."""
+        return repr(self.source_expressions[0])
 
     def as_sql(  # pyright: ignore[reportIncompatibleMethodOverride]
         self, compiler: Any, connection: Any
     ) -> Compiled:
         (source,) = self.source_expressions
-        has_fraction = numeric.is_decimal(source) and numeric.places(source, connection) != 0
-        return compiler.compile(Round(source) if has_fraction else source)
+        if not numeric.is_decimal(source) or numeric.places(source, connection) == 0:
+            return compiler.compile(source)
+
+        # The other rows of a `bulk_update` may have more digits than a binary fraction keeps.
+        if type(source) is Case:
+            return compiler.compile(_with_results(source, partial(whole, self.output_field)))
+        return compiler.compile(Round(source))
 
 
 class _RoundingField:

@@ -67,8 +67,7 @@ def has_decimal_label(node: Any) -> bool:
 def places(node: Any, connection: Any) -> int | None:
     """Return the most places that the exact value of an expression has, if that is known."""
     if isinstance(node, ex.Col):
-        field = node.target.output_field if node.target.generated else node.target
-        return 0 if isinstance(field, IntegerField) else places_of(field, connection)
+        return _places_of_column(node.target, connection)
     if type(node) is ex.Value:
         return _places_of_value(node.value)
     if type(node) is aggregates.Count:
@@ -86,6 +85,8 @@ def places(node: Any, connection: Any) -> int | None:
 
 def wanted_places(node: Any, connection: Any) -> int | None:
     """Return the places to which a ``Round`` or a ``Cast`` rounds, if they are the same always."""
+    if node.extra:
+        return None
     if type(node) is functions.Cast:
         return places_of(node.output_field, connection)
 
@@ -100,6 +101,16 @@ def is_sum(node: Any) -> bool:
     if type(node) is ex.Func:
         return node.extra.keys() == {"function"} and node.extra["function"].upper() == "SUM"
     return type(node) is aggregates.Sum and not node.extra
+
+
+def _places_of_column(target: Any, connection: Any) -> int | None:
+    field = target.output_field if target.generated else target
+    if isinstance(field, IntegerField):
+        return 0
+
+    # A view, or the table of another program, can have more places than its model says.
+    model = getattr(target, "model", None)
+    return None if model and not model._meta.managed else places_of(field, connection)  # noqa: SLF001
 
 
 def _places_of_value(value: Any) -> int | None:

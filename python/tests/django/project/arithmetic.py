@@ -64,11 +64,22 @@ class Booking(models.Model):  # noqa: DJ008 - never shown
 class Payment(models.Model):  # noqa: DJ008 - never shown
     order = models.ForeignKey(Order, models.CASCADE)
     amount = models.DecimalField(max_digits=13, decimal_places=2)
-    count = models.IntegerField(default=1)
+    count = models.BigIntegerField(default=1)
     rate = models.DecimalField(max_digits=5, decimal_places=3, default=1)
 
     class Meta:
         app_label = "shop"
+
+
+class Rate(models.Model):  # noqa: DJ008 - never shown
+    """Declares fewer places than its table has."""
+
+    rate = models.DecimalField(max_digits=5, decimal_places=2)
+
+    class Meta:
+        app_label = "shop"
+        db_table = "shop_payment"
+        managed = False
 
 
 CENT = Decimal("0.01")
@@ -200,6 +211,21 @@ def sum_of_a_union_has_all_places():
     assert next(parts).union(*parts).aggregate(sum=Sum("it"))["sum"] == Decimal("5.0005")
 
 
+def table_of_another_program_keeps_its_places():
+    PAYMENTS.update(rate="0.001")
+    assert Rate.objects.aggregate(it=Sum("rate"))["it"] == Decimal("0.003")
+
+
+def whole_numbers_keep_their_digits():
+    first, second, _ = PAYMENTS
+    first.count, second.count = F("amount") * 15, 2**62 + 1
+    PAYMENTS.bulk_update([first, second], ["count"])
+    assert list(PAYMENTS.values_list("count", flat=True)) == [2, 2**62 + 1, 1]
+
+    cents = Cast(F("total") * 100, models.DecimalField(max_digits=20, decimal_places=0))
+    assert ORDERS.annotate(it=Cast(cents, models.CharField())).get().it == "500"
+
+
 with connection.schema_editor() as editor:
     editor.create_model(Order)
     editor.create_model(Payment)
@@ -216,3 +242,5 @@ columns_decide_how_to_divide_and_to_store()
 many_places_are_not_scaled()
 empty_subquery_is_null()
 sum_of_a_union_has_all_places()
+table_of_another_program_keeps_its_places()
+whole_numbers_keep_their_digits()
