@@ -145,6 +145,22 @@ async def test_block_that_ignores_errors_commits_all_or_nothing(conn, client, fa
             assert take_rows(conn) == [10 + n for n in range(3) if n != position], call
 
 
+@pytest.mark.parametrize("client", ["aio"], indirect=True)
+async def test_commit_repeats_a_timeout_that_came_before_the_request(conn, client):
+    async def late_sets():
+        await asyncio.sleep(0.06)
+        yield 1, "timeout"
+
+    block = client.transaction()
+    await done(block.start())
+    with pytest.raises(dqlite.StatementTimeoutError):
+        await done(client.executemany(INSERT, late_sets(), timeout=0.03))
+
+    with pytest.raises(dqlite.StatementTimeoutError) as caught:
+        await done(block.commit())
+    assert (caught.value.outcome, take_rows(conn)) == ("not_sent", [])
+
+
 @pytest.mark.parametrize("returning", ["", " RETURNING id"])
 @pytest.mark.parametrize("client", CLIENTS, indirect=True)
 async def test_long_executemany_names_the_set_that_rolled_back(conn, client, returning):

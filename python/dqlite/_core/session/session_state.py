@@ -472,7 +472,8 @@ class SessionState(ABC):
     def keep_if_first(self, error: exceptions.Error) -> None:
         """Keep the error that has broken the transaction, for `commit_error`."""
         was_sent = error.outcome is not exceptions.Outcome.NOT_SENT
-        if was_sent and self.broken and self.first_error is None:
+        is_cause = was_sent or isinstance(error, exceptions.StatementTimeoutError)
+        if is_cause and self.broken and self.first_error is None:
             # A copy has no traceback, whose frames would keep the connection from being collected.
             self.first_error = copy(error)
 
