@@ -110,7 +110,8 @@ def _places_of_column(target: Any, connection: Any) -> int | None:
 
     # A view, or the table of another program, can have more places than its model says.
     model = getattr(target, "model", None)
-    return None if model and not model._meta.managed else places_of(field, connection)  # noqa: SLF001
+    is_managed = model is None or model._meta.managed  # noqa: SLF001 - documented
+    return places_of(field, connection) if is_managed else None
 
 
 def _places_of_value(value: Any) -> int | None:
