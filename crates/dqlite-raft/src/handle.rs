@@ -1,7 +1,6 @@
 //! The handle through which other threads use raft.
 
 use std::collections::BTreeSet;
-use std::os::fd::OwnedFd;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
@@ -19,6 +18,7 @@ use crate::read_index::Confirmation;
 use crate::read_permit::PermitStatistics;
 use crate::simulation::Simulation;
 use crate::status::{Peer, Status, Topology};
+use crate::stream::Stream;
 
 /// One node of raft. The node does nothing before [`start`](Self::start) and after
 /// [`stop`](Self::stop), and requests then fail with [`Error::NotLeader`].
@@ -235,7 +235,7 @@ impl Raft {
     }
 
     /// Reads raft's messages from a stream that this node has opened.
-    pub fn accept(&self, sender: Peer, stream: OwnedFd) {
+    pub fn accept(&self, sender: Peer, stream: Box<dyn Stream>) {
         self.shared
             .add_stream(driver::NewStream::From(sender, stream));
     }

@@ -4,7 +4,6 @@ use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
 use std::ops::RangeInclusive;
-use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,6 +16,7 @@ use crate::compaction::{Compaction, Expansion};
 use crate::disk_room::DiskRoom;
 use crate::disk_writes::DiskFitness;
 use crate::status::{Peer, Role, Topology};
+use crate::stream::Stream;
 
 /// Takes the result of an operation. The callback may run on any thread, and must not block.
 pub type Done<T> = Box<dyn FnOnce(T) + Send>;
@@ -204,7 +204,7 @@ pub trait Host: Send + Sync {
     }
     /// Opens a stream to another node. The other node gives its end to
     /// [`accept`](crate::Raft::accept).
-    fn connect(&self, recipient: &Peer, done: Done<io::Result<OwnedFd>>);
+    fn connect(&self, recipient: &Peer, done: Done<io::Result<Box<dyn Stream>>>);
     /// Fetches the snapshot of a ticket from the leader.
     fn fetch(
         &self,

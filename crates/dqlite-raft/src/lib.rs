@@ -47,6 +47,7 @@ mod simulation;
 mod spreading;
 mod stamp;
 mod status;
+mod stream;
 mod waker;
 
 pub use boot_clock::boot_time;
@@ -67,3 +68,4 @@ pub use read_index::Confirmation;
 pub use read_permit::PermitStatistics;
 pub use simulation::{Packet, Simulation};
 pub use status::{Congestion, Member, Peer, ReadPermit, Role, State, Status, Topology};
+pub use stream::{Stream, plain_stream};

@@ -157,7 +157,9 @@ impl Simulation {
             bytes: Vec::new(),
             random: &mut self.random,
         };
-        queue.write(&self.driver, &mut stream)?;
+        while !queue.is_empty() {
+            queue.write(&self.driver, &mut stream)?;
+        }
 
         let (mut bytes, mut decoder) = (&stream.bytes[..], Decoder::new(|size| vec![0; size]));
         loop {

@@ -83,6 +83,15 @@ impl Socket {
         Ok(socket)
     }
 
+    /// The bytes that were read and are not decrypted yet, and the state of TLS. With them, the
+    /// connection can go on at its [`handle`](Self::handle).
+    pub(crate) fn into_tls(mut self) -> Option<(Vec<u8>, rustls::Connection)> {
+        let tls = self.tls.take()?;
+        let received = std::mem::take(&mut self.raw.received);
+        let read = usize::try_from(received.position()).expect("a position within a buffer");
+        Some((received.into_inner().split_off(read), *tls))
+    }
+
     /// The socket itself, with which another thread can end a read or a write.
     pub(crate) fn handle(&self) -> Arc<socket2::Socket> {
         Arc::clone(&self.raw.socket)

@@ -1,30 +1,24 @@
 //! Opens raft's streams to other nodes.
-//!
-//! Raft writes to a plain socket itself. With TLS it gets one end of a socket pair, and a task
-//! encrypts for it. Those tasks have a thread of their own. On the node's runtime, heartbeats would
-//! wait behind the handshakes of all clients that connect in a peak.
 
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::OwnedFd;
-use std::sync::{Arc, mpsc};
-use std::thread;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dqlite_client::internal::connect_from;
 use dqlite_proto::RequestKind;
 use dqlite_proto::framing::HANDSHAKE;
-use dqlite_raft::{Done, Peer, Raft};
+use dqlite_raft::{Done, Peer, Raft, Stream, plain_stream};
 use dqlite_tls::internal::stream;
 use socket2::{SockRef, TcpKeepalive};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::{TcpStream, UnixStream};
-use tokio::runtime::{Builder, Handle};
-use tokio::sync::oneshot;
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::TcpStream;
+use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 
 use super::clock::RaftTimes;
 use super::records::known_members::{Ask, knows_references};
+use super::tls_stream::{End, TlsStream};
 use crate::config::{NodeConfig, address};
 use crate::peer::affiliation::{Affiliation, Standing};
 use crate::peer::introduction::Introduction;
@@ -39,11 +33,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 const NAME_RETRY_DELAY: Duration = Duration::from_millis(200);
 const KEEPALIVE: Duration = Duration::from_secs(3);
 const KEEPALIVE_PROBES: u32 = 3;
-const BUFFER_BYTES: usize = 64 << 10;
 /// Older streams are closed, so that their certificates are checked again.
 const MAX_TLS_AGE: Duration = Duration::from_hours(24);
-/// An old stream is closed in a pause of this length, because raft is then between two messages.
-const BETWEEN_MESSAGES: Duration = Duration::from_millis(5);
 
 /// How a replica reaches other nodes.
 #[derive(Debug)]
@@ -72,39 +63,6 @@ pub(super) struct Dialer {
     pub(super) bytes_per_second: u64,
     election_timeout: Duration,
     logged: LogLimiter,
-    /// `None` without TLS.
-    stream_thread: Option<StreamThread>,
-}
-
-/// A thread with a runtime. It ends when this is dropped.
-#[derive(Debug)]
-struct StreamThread {
-    runtime: Handle,
-    _alive: oneshot::Sender<()>,
-}
-
-impl StreamThread {
-    fn start() -> io::Result<Self> {
-        let (alive, dropped) = oneshot::channel();
-        let (report, started) = mpsc::sync_channel(1);
-
-        // A runtime must not be dropped within another one, so only its thread owns it.
-        let run = move || match Builder::new_current_thread().enable_all().build() {
-            Ok(runtime) => {
-                let _ = report.send(Ok(runtime.handle().clone()));
-                let _ = runtime.block_on(dropped);
-            }
-            Err(reason) => drop(report.send(Err(reason))),
-        };
-        thread::Builder::new()
-            .name("dqlite-streams".to_owned())
-            .spawn(run)?;
-
-        Ok(Self {
-            runtime: started.recv().map_err(io::Error::other)??,
-            _alive: alive,
-        })
-    }
 }
 
 impl Dialer {
@@ -114,11 +72,7 @@ impl Dialer {
         own: Peer,
         affiliation: Arc<Affiliation>,
     ) -> Arc<Self> {
-        // Without that thread, the node's runtime serves the streams.
-        let has_tls = network.security.tls().is_some();
-        let stream_thread = has_tls.then(StreamThread::start).and_then(Result::ok);
         Arc::new(Self {
-            stream_thread,
             network,
             own,
             affiliation,
@@ -133,35 +87,32 @@ impl Dialer {
         recipient: &Peer,
         raft: Raft,
         has_answered: impl FnOnce() -> bool + Send + 'static,
-        done: Done<io::Result<OwnedFd>>,
+        done: Done<io::Result<Box<dyn Stream>>>,
     ) {
         let (dialer, Peer { id, address }) = (Arc::clone(self), recipient.clone());
-        let own_runtime = self.stream_thread.as_ref().map(|thread| &thread.runtime);
-        own_runtime
-            .unwrap_or(&self.network.runtime)
-            .spawn(async move {
-                // The entries of an old copy would contradict those of the other members.
-                if let Standing::OldCopy(_) = dialer.affiliation.checked().await {
-                    return done(Err(io::ErrorKind::NotConnected.into()));
-                }
-                let introduction = || Introduction {
-                    has_answered: has_answered(),
-                    history: raft.history(),
-                    ..dialer.affiliation.introduction(&dialer.own, id)
-                };
-                let connected = dialer.open(introduction, &address).await;
-                if let Err(reason) = &connected {
-                    dialer.log_failure(&address, reason);
-                    let is_numeric = address.parse::<SocketAddr>().is_ok();
-                    sleep(if is_numeric {
-                        RETRY_DELAY
-                    } else {
-                        NAME_RETRY_DELAY
-                    })
-                    .await;
-                }
-                done(connected);
-            });
+        self.network.runtime.spawn(async move {
+            // The entries of an old copy would contradict those of the other members.
+            if let Standing::OldCopy(_) = dialer.affiliation.checked().await {
+                return done(Err(io::ErrorKind::NotConnected.into()));
+            }
+            let introduction = || Introduction {
+                has_answered: has_answered(),
+                history: raft.history(),
+                ..dialer.affiliation.introduction(&dialer.own, id)
+            };
+            let connected = dialer.open(introduction, &address).await;
+            if let Err(reason) = &connected {
+                dialer.log_failure(&address, reason);
+                let is_numeric = address.parse::<SocketAddr>().is_ok();
+                sleep(if is_numeric {
+                    RETRY_DELAY
+                } else {
+                    NAME_RETRY_DELAY
+                })
+                .await;
+            }
+            done(connected);
+        });
     }
 
     /// A member is down in each deployment, so only a refusal is a warning. Waiting does not repair
@@ -183,7 +134,7 @@ impl Dialer {
         &self,
         introduction: impl FnOnce() -> Introduction,
         address: &str,
-    ) -> io::Result<OwnedFd> {
+    ) -> io::Result<Box<dyn Stream>> {
         let limit = self.election_timeout.max(MIN_CONNECT_TIMEOUT);
         // The system's resolver has timeouts of its own, which may be longer.
         let targets: Vec<_> = tokio::net::lookup_host(address).await?.collect();
@@ -201,7 +152,7 @@ impl Dialer {
         hello.extend(introduction().encode(RequestKind::CONNECT, 0));
         let Some(tls) = self.network.security.tls() else {
             socket.write_all(&hello).await?;
-            return Ok(socket.into_std()?.into());
+            return plain_stream(socket.into_std()?);
         };
         let (identity, host) = (tls.identity(), address::host(address));
         let shaken = timeout(limit * 2, stream::connect(&identity, &host, socket)).await?;
@@ -214,11 +165,13 @@ impl Dialer {
             io::Error::new(kind, format!("tls: {reason}"))
         })?;
         stream.write_all(&hello).await?;
-        let (ours, rafts) = UnixStream::pair()?;
+
         // With 10 % jitter, streams that were opened together are not closed together.
         let age = MAX_TLS_AGE.mul_f64(0.9 + 0.2 * fastrand::f64());
-        tokio::spawn(encrypt(ours, stream, age));
-        Ok(rafts.into_std()?.into())
+        let until = Instant::now() + age;
+        let (socket, received, tls) = stream.into_parts();
+        let stream = TlsStream::new(socket.into_std()?, received, tls, End::Sending { until })?;
+        Ok(Box::new(stream))
     }
 
     /// Sends small messages at once, and detects dead peers: unacknowledged data breaks the stream
@@ -231,55 +184,5 @@ impl Dialer {
             .with_time(KEEPALIVE)
             .with_interval(KEEPALIVE);
         socket.set_tcp_keepalive(&keepalive.with_retries(KEEPALIVE_PROBES))
-    }
-}
-
-/// Forwards raft's bytes until either side closes, or the stream is too old.
-async fn encrypt(
-    mut raft: UnixStream,
-    stream: impl AsyncRead + AsyncWrite,
-    age: Duration,
-) -> io::Result<()> {
-    let (mut from_peer, mut to_peer) = tokio::io::split(stream);
-    let end = Instant::now() + age;
-    let forward = async {
-        let mut buffer = vec![0; BUFFER_BYTES];
-        loop {
-            let left = end.saturating_duration_since(Instant::now());
-            let read = match timeout(left.max(BETWEEN_MESSAGES), raft.read(&mut buffer)).await {
-                Ok(Ok(0)) | Err(_) => return to_peer.shutdown().await,
-                Ok(read) => read?,
-            };
-            to_peer.write_all(&buffer[..read]).await?;
-            to_peer.flush().await?;
-        }
-    };
-    tokio::select! {
-        ended = forward => ended,
-        // The stream carries messages in one direction only, so this is its end.
-        ended = from_peer.read_u8() => ended.map(drop),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn old_stream_ends_after_the_message_that_raft_has_written() {
-        let (ours, mut rafts) = UnixStream::pair().unwrap();
-        let (stream, mut peer) = tokio::io::duplex(BUFFER_BYTES);
-        let message = vec![7; 2 * BUFFER_BYTES];
-        rafts.write_all(&message).await.unwrap();
-        ours.readable().await.unwrap();
-
-        let mut received = Vec::new();
-        let (forwarded, read) = tokio::join!(
-            encrypt(ours, stream, Duration::ZERO),
-            peer.read_to_end(&mut received)
-        );
-        forwarded.unwrap();
-        read.unwrap();
-        assert_eq!(received, message);
     }
 }

@@ -2,12 +2,12 @@
 
 use std::io;
 use std::ops::RangeInclusive;
-use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dqlite_raft::{
-    DiskFitness, Done, Error, Host, Peer, Raft, Snapshot, SnapshotTicket, Topology, WholeEntries,
+    DiskFitness, Done, Error, Host, Peer, Raft, Snapshot, SnapshotTicket, Stream, Topology,
+    WholeEntries,
 };
 
 use super::Signals;
@@ -32,7 +32,7 @@ impl Host for Environment {
         self.signals.clock.read()
     }
 
-    fn connect(&self, recipient: &Peer, done: Done<io::Result<OwnedFd>>) {
+    fn connect(&self, recipient: &Peer, done: Done<io::Result<Box<dyn Stream>>>) {
         let (raft, signals, id) = (self.raft.clone(), Arc::clone(&self.signals), recipient.id);
         // Raft goes on dialling a removed member, whose id a new node may take at any moment.
         let has_answered = move || {

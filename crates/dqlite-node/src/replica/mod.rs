@@ -21,6 +21,7 @@ pub(crate) mod sizes;
 mod store_host;
 pub(crate) mod store_snapshot;
 pub(crate) mod thread_activity;
+pub(crate) mod tls_stream;
 pub(crate) mod traffic;
 pub(crate) mod transfer;
 pub(crate) mod upkeep;

@@ -1,10 +1,10 @@
 //! Connections of other nodes: raft's messages, the failure detector's links, snapshots and pages.
 
-use std::io::{self, Write as _};
-use std::os::unix::net::UnixStream;
+use std::io;
+use std::sync::mpsc;
 
 use dqlite_proto::RequestKind;
-use dqlite_raft::Peer;
+use dqlite_raft::{Peer, plain_stream};
 use dqlite_tls::Peer as Certificate;
 use tokio::time::timeout;
 
@@ -15,12 +15,11 @@ use crate::peer::affiliation::Standing;
 use crate::peer::introduction;
 use crate::peer::link_protocol::{self, Activity, answer, question};
 use crate::replica::Replica;
+use crate::replica::tls_stream::{End, TlsStream};
 use crate::replica::transfer::page_transfer;
 use crate::replica::transfer::snapshot_transfer;
 use crate::status::counters::RefusalReason;
 use crate::status::line::LineHandle;
-
-const BUFFER_BYTES: usize = 64 << 10;
 
 /// A request with which another node says who it is, and what it wants.
 pub(super) struct Introduction {
@@ -83,7 +82,7 @@ pub(super) fn serve(
     let sender = said.sender;
     let address = sender.address.clone();
     let served = match purpose {
-        Purpose::Raft => give_to_raft(&replica, sender, &mut socket),
+        Purpose::Raft => give_to_raft(&replica, sender, socket),
         Purpose::Link => answer_link(shared, &replica, sender.id, &mut socket),
         Purpose::Snapshot => snapshot_transfer::send(&replica, sender.id, &mut socket),
         Purpose::Pages => page_transfer::serve(&replica, sender.id, &mut socket),
@@ -147,20 +146,24 @@ async fn check(
         .await
 }
 
-/// Raft reads a plain socket itself. With TLS this thread decrypts for it.
-fn give_to_raft(replica: &Replica, sender: Peer, socket: &mut Socket) -> io::Result<()> {
-    if !socket.has_tls() {
-        replica
-            .raft
-            .accept(sender, socket.handle().try_clone()?.into());
+/// With TLS, this returns only at the end of the stream. So the connection stays among those that
+/// the server shuts down when their certificate is no longer valid.
+fn give_to_raft(replica: &Replica, sender: Peer, socket: Socket) -> io::Result<()> {
+    let handle = socket.handle().try_clone()?;
+    let Some((received, tls)) = socket.into_tls() else {
+        replica.raft.accept(sender, plain_stream(handle)?);
         return Ok(());
-    }
-    let (mut ours, rafts) = UnixStream::pair()?;
-    replica.raft.accept(sender, rafts.into());
-    let mut buffer = vec![0; BUFFER_BYTES];
-    while let read @ 1.. = socket.read(&mut buffer, Wait::Forever)? {
-        ours.write_all(&buffer[..read])?;
-    }
+    };
+
+    let (alive, ended) = mpsc::channel();
+    let stream = TlsStream::new(
+        handle.into(),
+        received,
+        tls,
+        End::Receiving { _alive: alive },
+    )?;
+    replica.raft.accept(sender, Box::new(stream));
+    ended.recv().expect_err("the stream sends nothing");
     Ok(())
 }
 

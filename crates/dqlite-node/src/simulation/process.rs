@@ -2,14 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
-use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use dqlite_raft::{
     Config, DiskFitness, Done, Error, Host, Peer, Raft, Role, Simulation, Snapshot, SnapshotTicket,
-    Topology, WholeEntries,
+    Stream, Topology, WholeEntries,
 };
 use fastrand::Rng;
 use parking_lot::{Mutex, MutexGuard};
@@ -243,7 +242,7 @@ impl Host for SimulatedHost {
         self.origin + self.state().now
     }
 
-    fn connect(&self, _: &Peer, _: Done<io::Result<OwnedFd>>) {
+    fn connect(&self, _: &Peer, _: Done<io::Result<Box<dyn Stream>>>) {
         unreachable!("a simulation has no streams");
     }
 

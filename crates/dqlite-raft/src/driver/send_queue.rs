@@ -93,14 +93,24 @@ impl SendQueue {
         self.messages.push_back(message);
     }
 
-    /// Writes until the queue is empty or the stream fails. Waiting messages share one call.
+    /// Writes until the queue is empty, or the stream takes less than it was given. Waiting
+    /// messages share one call.
+    ///
+    /// A stream that encrypts may be slower than its reader, and never fill its socket. Writing on
+    /// would then keep back the heartbeats of the other members until a large message has ended.
     pub(crate) fn write(&mut self, driver: &Driver, stream: &mut impl Write) -> io::Result<()> {
         while !self.is_empty() {
-            let written = stream.write_vectored(&self.unwritten_parts())?;
+            let parts = self.unwritten_parts();
+            let offered: usize = parts.iter().map(|part| part.len()).sum();
+            let written = stream.write_vectored(&parts)?;
             if written == 0 {
                 return Err(ErrorKind::WriteZero.into());
             }
+
             self.advance(driver, written);
+            if written < offered {
+                break;
+            }
         }
         Ok(())
     }

@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::io;
-use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
@@ -21,6 +20,7 @@ use crate::read_index::Confirmation;
 use crate::read_permit::PermitStatistics;
 use crate::spreading::DuePart;
 use crate::status::{Peer, State, Status, Topology};
+use crate::stream::Stream;
 use crate::waker::Waker;
 
 /// Work for raft's thread.
@@ -49,9 +49,9 @@ pub(crate) enum Call {
 
 /// A stream from the host.
 pub(crate) enum NewStream {
-    From(Peer, OwnedFd),
+    From(Peer, Box<dyn Stream>),
     /// An attempt to connect has ended.
-    To(Peer, io::Result<OwnedFd>),
+    To(Peer, io::Result<Box<dyn Stream>>),
 }
 
 impl Call {

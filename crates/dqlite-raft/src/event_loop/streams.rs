@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, BufReader, ErrorKind};
-use std::os::fd::{AsFd as _, OwnedFd};
-use std::os::unix::net::UnixStream;
+use std::os::fd::AsFd as _;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -15,14 +14,14 @@ use crate::driver::{Driver, NewStream, SendQueue};
 use crate::error::Error;
 use crate::memory_advice;
 use crate::status::Peer;
+use crate::stream::Stream;
 
 const CONNECT_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// How long a node that cannot be reached is dialled after the last message for it.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const READ_BUFFER_BYTES: usize = 256 << 10;
 
-/// The calls of this type work on any stream socket.
-type Socket = UnixStream;
+type Socket = Box<dyn Stream>;
 
 #[derive(Default)]
 pub(super) struct Streams {
@@ -53,9 +52,7 @@ enum LinkState {
 impl Streams {
     /// Returns true if a socket has not taken all messages yet.
     pub(super) fn is_sending(&self) -> bool {
-        self.outgoing
-            .values()
-            .any(|it| it.socket().is_some() && !it.queue.is_empty())
+        self.outgoing.values().any(Link::is_sending)
     }
 
     /// When the next attempt to connect is due.
@@ -65,6 +62,9 @@ impl Streams {
 
     /// Waits for an event until the deadline, if there is one. Gives the driver what has arrived.
     pub(super) fn poll(&mut self, driver: &Driver, deadline: Option<Instant>) {
+        let has_unread = self.incoming.iter().any(IncomingStream::has_unread);
+        let deadline = if has_unread { None } else { deadline };
+
         // The results are in the order in which `wait` has listed the descriptors.
         let mut readable = self.wait(driver, deadline).into_iter();
         let mut is_readable = || readable.next().expect("each socket was polled");
@@ -74,16 +74,18 @@ impl Streams {
             let _ = driver.shared.waker.event().read();
         }
 
-        // An outgoing stream becomes readable only when it ends.
         for (peer, link) in &mut self.outgoing {
-            if link.socket().is_some() && is_readable() {
+            if let LinkState::Open(socket) = &mut link.state
+                && is_readable()
+                && has_ended(socket)
+            {
                 link.close(driver, peer, Duration::ZERO);
             }
         }
 
         self.incoming.retain_mut(|stream| {
-            let has_ended = is_readable() && !stream.receive(driver);
-            !has_ended
+            let has_input = is_readable() || stream.has_unread();
+            !has_input || stream.receive(driver)
         });
 
         // New streams come last, because they were not polled.
@@ -124,10 +126,10 @@ impl Streams {
             let Some(socket) = link.socket() else {
                 continue;
             };
-            let events = if link.queue.is_empty() {
-                read
-            } else {
+            let events = if link.is_sending() {
                 read | PollFlags::POLLOUT
+            } else {
+                read
             };
             polled.push(PollFd::new(socket.as_fd(), events));
         }
@@ -160,20 +162,17 @@ impl Streams {
 
     fn add(&mut self, driver: &Driver, stream: NewStream) {
         match stream {
-            NewStream::From(sender, socket) => match nonblocking(socket) {
-                Ok(socket) => self.incoming.push(IncomingStream {
-                    sender,
-                    socket: BufReader::with_capacity(READ_BUFFER_BYTES, socket),
-                    decoder: Decoder::new(memory_advice::zeros),
-                }),
-                Err(reason) => tracing::warn!("accept a stream from {}: {reason}", sender.address),
-            },
+            NewStream::From(sender, socket) => self.incoming.push(IncomingStream {
+                sender,
+                socket: BufReader::with_capacity(READ_BUFFER_BYTES, socket),
+                decoder: Decoder::new(memory_advice::zeros),
+            }),
             NewStream::To(peer, socket) => {
                 let link = self
                     .outgoing
                     .get_mut(&peer)
                     .expect("a link stays while it connects");
-                match socket.and_then(nonblocking) {
+                match socket {
                     Ok(socket) => link.state = LinkState::Open(socket),
                     Err(_) => link.close(driver, &peer, CONNECT_RETRY_DELAY),
                 }
@@ -183,6 +182,10 @@ impl Streams {
 }
 
 impl IncomingStream {
+    fn has_unread(&self) -> bool {
+        self.socket.get_ref().has_unread()
+    }
+
     /// Reads the socket once, and delivers all complete messages. Returns false at its end.
     fn receive(&mut self, driver: &Driver) -> bool {
         loop {
@@ -212,6 +215,11 @@ impl Link {
         }
     }
 
+    fn is_sending(&self) -> bool {
+        self.socket()
+            .is_some_and(|socket| !self.queue.is_empty() || socket.has_unsent())
+    }
+
     fn connect_time(&self) -> Option<Instant> {
         match self.state {
             LinkState::Closed(time) if !self.queue.is_empty() => Some(time),
@@ -229,11 +237,16 @@ impl Link {
             }
         }
 
-        if let LinkState::Open(socket) = &mut self.state
-            && let Err(reason) = self.queue.write(driver, socket)
-            && !is_transient(&reason)
-        {
-            self.close(driver, peer, CONNECT_RETRY_DELAY);
+        if let LinkState::Open(socket) = &mut self.state {
+            let written = self.queue.write(driver, socket);
+            match written.and_then(|()| socket.flush()) {
+                Ok(()) if self.queue.is_empty() && socket.is_too_old() => {
+                    self.close(driver, peer, Duration::ZERO);
+                }
+                Ok(()) => {}
+                Err(reason) if is_transient(&reason) => {}
+                Err(_) => self.close(driver, peer, CONNECT_RETRY_DELAY),
+            }
         }
 
         // Raft has stopped writing to this node, which may have left the cluster.
@@ -258,10 +271,11 @@ impl Link {
     }
 }
 
-fn nonblocking(descriptor: OwnedFd) -> io::Result<Socket> {
-    let socket = Socket::from(descriptor);
-    socket.set_nonblocking(true)?;
-    Ok(socket)
+/// An outgoing stream gets no messages. It is readable at its end, or for the own needs of TLS.
+fn has_ended(socket: &mut Socket) -> bool {
+    !socket
+        .read(&mut [0])
+        .is_err_and(|reason| is_transient(&reason))
 }
 
 fn is_transient(reason: &io::Error) -> bool {

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
-use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::{Arc, mpsc};
 use std::thread;
@@ -11,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use dqlite_raft::{
     Change, Compaction, Config, Done, Error, Host, Peer, Raft, Role, Snapshot, SnapshotTicket,
-    State, StateMachine as _, Topology,
+    State, StateMachine as _, Stream, Topology,
 };
 use parking_lot::{Mutex, MutexGuard};
 use tempfile::TempDir;
@@ -106,7 +105,7 @@ impl Host for Node {
         dqlite_raft::boot_time() + record.skipped + record.suspended
     }
 
-    fn connect(&self, recipient: &Peer, done: Done<io::Result<OwnedFd>>) {
+    fn connect(&self, recipient: &Peer, done: Done<io::Result<Box<dyn Stream>>>) {
         done(self.network.connect(self.id, recipient.id));
     }
 

@@ -14,4 +14,5 @@ mod network;
 mod rule_list;
 mod snapshots;
 mod start;
+mod streams;
 mod truncation;

@@ -2,12 +2,11 @@
 
 use std::collections::HashMap;
 use std::io::{self, Read as _, Write as _};
-use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::thread;
 
-use dqlite_raft::{Peer, Raft};
+use dqlite_raft::{Peer, Raft, Stream, plain_stream};
 use parking_lot::Mutex;
 
 use crate::machine::numbers;
@@ -28,12 +27,15 @@ pub(crate) struct Message {
 
 /// Returns the messages that arrive instead of one.
 type Filter = Box<dyn FnMut(Message) -> Vec<Message> + Send>;
+/// Returns the stream that raft gets instead of one.
+type Wrapper = Box<dyn Fn(Box<dyn Stream>) -> Box<dyn Stream> + Send>;
 
 #[derive(Default)]
 pub(crate) struct Network {
     /// The running nodes by their ids, which are also their addresses.
     pub(crate) nodes: Mutex<HashMap<u64, Raft>>,
     filter: Mutex<Option<Filter>>,
+    wrapper: Mutex<Option<Wrapper>>,
 }
 
 impl Network {
@@ -54,14 +56,27 @@ impl Network {
         *self.filter.lock() = None;
     }
 
-    pub(crate) fn connect(self: &Arc<Self>, from: u64, to: u64) -> io::Result<OwnedFd> {
+    /// Applies to both ends of each stream that is opened from now on.
+    pub(crate) fn wrap(&self, wrap: impl Fn(Box<dyn Stream>) -> Box<dyn Stream> + Send + 'static) {
+        *self.wrapper.lock() = Some(Box::new(wrap));
+    }
+
+    fn stream(&self, socket: UnixStream) -> io::Result<Box<dyn Stream>> {
+        let stream = plain_stream(socket)?;
+        Ok(match &*self.wrapper.lock() {
+            Some(wrap) => wrap(stream),
+            None => stream,
+        })
+    }
+
+    pub(crate) fn connect(self: &Arc<Self>, from: u64, to: u64) -> io::Result<Box<dyn Stream>> {
         let recipient = self.nodes.lock().get(&to).cloned();
         let recipient = recipient.ok_or(io::ErrorKind::ConnectionRefused)?;
         let ((sending, input), (output, receiving)) = (UnixStream::pair()?, UnixStream::pair()?);
-        recipient.accept(peer(from), receiving.into());
+        recipient.accept(peer(from), self.stream(receiving)?);
         let network = Arc::clone(self);
         thread::spawn(move || network.forward((from, to), &input, output));
-        Ok(sending.into())
+        self.stream(sending)
     }
 
     fn forward(&self, ends: (u64, u64), input: &UnixStream, mut out: UnixStream) -> io::Result<()> {

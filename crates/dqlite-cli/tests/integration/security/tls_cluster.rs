@@ -38,6 +38,15 @@ fn tls_cluster_survives_failover() {
     });
     assert_eq!(rows.unwrap().len(), 50_000);
 
+    // An entry of many records of TLS, which the next leader must have.
+    let blob = "CREATE TABLE blobs AS SELECT randomblob(5000000) AS data";
+    connection.execute(blob, ()).unwrap();
+    let read_blob = |connection: &mut Connection| -> Vec<u8> {
+        let row = connection.query_one("SELECT data FROM blobs", ()).unwrap();
+        row.get(0).unwrap()
+    };
+    let written = read_blob(&mut connection);
+
     let leader = connection.address().to_owned();
     let lead = cluster
         .nodes
@@ -48,6 +57,7 @@ fn tls_cluster_survives_failover() {
     kill(Pid::from_raw(pid.try_into().unwrap()), Signal::SIGKILL).unwrap();
     let mut connection = Connection::open(&config).unwrap();
     assert_ne!(connection.address(), leader);
+    assert!(read_blob(&mut connection) == written);
     connection.execute("INSERT INTO t VALUES (2)", ()).unwrap();
 
     await_that("the end of the process", || lead.pid() != Some(pid));

@@ -2,7 +2,6 @@
 
 use std::io::{self, Read};
 use std::ops::RangeInclusive;
-use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
@@ -23,6 +22,7 @@ use crate::interface::{
     WholeEntries,
 };
 use crate::status::{Member, Peer, Role, State, Status, Topology};
+use crate::stream::Stream;
 
 pub(crate) const A: u64 = 1;
 pub(crate) const B: u64 = 2;
@@ -416,7 +416,7 @@ impl Host for ScriptedHost {
         self.started + *self.elapsed.lock()
     }
 
-    fn connect(&self, _: &Peer, _: Done<io::Result<OwnedFd>>) {
+    fn connect(&self, _: &Peer, _: Done<io::Result<Box<dyn Stream>>>) {
         unreachable!("only the event loop opens streams");
     }
 
