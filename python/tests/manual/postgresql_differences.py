@@ -12,6 +12,7 @@ import sys
 import uuid
 from contextlib import closing, suppress
 from decimal import Decimal
+from zoneinfo import ZoneInfo
 
 import django
 from django.conf import settings
@@ -21,7 +22,16 @@ from django.contrib.postgres.indexes import GinIndex
 from django.contrib.postgres.search import SearchVector
 from django.db import DatabaseError, connection, models, transaction
 from django.db.models import Avg, F, Q, Value
-from django.db.models.functions import Cast, ExtractHour, Greatest, Least, Lower, Now, Upper
+from django.db.models.functions import (
+    Cast,
+    ExtractHour,
+    Greatest,
+    Least,
+    Lower,
+    Now,
+    TruncDay,
+    Upper,
+)
 
 settings.configure(DATABASES={"default": json.loads(sys.argv[1])})
 django.setup()
@@ -180,6 +190,13 @@ def _():
 def _():
     add("name", "")
     yield lambda: any(computed(Now()).microsecond % 1000 for _ in range(20))
+
+
+@row("`Extract` of a `Trunc`, outside UTC", postgresql=[23], here=[1])
+def _():
+    add("created", dt.datetime(2030, 1, 2, 12, tzinfo=dt.UTC))
+    zone = ZoneInfo("Europe/Berlin")
+    yield lambda: computed(ExtractHour(TruncDay("created", tzinfo=zone), tzinfo=zone))
 
 
 @row("NaN in a `FloatField`", postgresql=["nan"], here=["None"])
