@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use dqlite_raft::Stream;
 
-/// The most that one call encrypts or decrypts. That takes less than a millisecond.
+/// The most that one call encrypts or decrypts. The other streams wait meanwhile.
 const BUFFER_BYTES: usize = 256 << 10;
 
 #[derive(Debug)]

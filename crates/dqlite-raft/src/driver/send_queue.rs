@@ -182,3 +182,44 @@ impl SendQueue {
         );
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::driver::rules::scripted_node::{B, ScriptedNode, VOTERS};
+    use crate::status::Peer;
+
+    /// Takes 3 bytes with each call, and is never full.
+    struct Slow(Vec<u8>);
+
+    impl Write for Slow {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            self.0.write(&bytes[..bytes.len().min(3)])
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn short_write_gives_the_other_streams_their_turn() {
+        let leader = ScriptedNode::leader(&VOTERS);
+        let driver = &leader.driver;
+        let recipient = Peer {
+            id: B,
+            address: B.to_string(),
+        };
+        driver.enqueue(recipient, b"12345".to_vec(), Data::None);
+        let (mut queue, mut stream) = (SendQueue::default(), Slow(Vec::new()));
+        for (_, message) in driver.take_messages() {
+            queue.push(message);
+        }
+
+        queue.write(driver, &mut stream).unwrap();
+        assert_eq!(stream.0, b"123");
+        queue.write(driver, &mut stream).unwrap();
+        assert_eq!(stream.0, b"12345");
+        assert!(queue.is_empty());
+    }
+}
