@@ -1,5 +1,5 @@
 # A tag `vVERSION` builds the release with `make dist`, and attaches its files to the tag.
-# Each other place gets them only if its variable is set; docs/testing.md lists these.
+# Each other place gets them only if its variable is set; docs/development/testing.md lists these.
 name: release
 
 on:

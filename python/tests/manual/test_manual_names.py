@@ -18,6 +18,7 @@ from dqlite._node.diagnostics import executable
 ROOT = Path(__file__).parents[3]
 PAGES = [ROOT / "README.md", ROOT / "SECURITY.md"]
 PAGES += sorted([*ROOT.glob("docs/*.md"), *ROOT.glob("docs/reference/*.md")])
+PAGES += sorted(ROOT.glob("docs/development/*.md"))
 HELP_TEXTS = sorted(ROOT.glob("crates/dqlite-cli/src/**/*.txt"))
 each_page = pytest.mark.parametrize("page", [*PAGES, *HELP_TEXTS], ids=lambda page: page.stem)
 
@@ -202,7 +203,7 @@ def test_each_guarantee_names_tests_that_exist():
     defined = set(re.findall(r"(?:fn|def) (\w+)\(", code))
     promises = (ROOT / "docs/guarantees.md").read_text().split("## Not guaranteed")[0]
     guarantees = re.findall(r"^- (?:\*\*(.+?)\.\*\*)?", promises, re.MULTILINE)
-    table = (ROOT / "docs/guarantee-tests.md").read_text()
+    table = (ROOT / "docs/development/guarantee-tests.md").read_text()
     rows = re.findall(r"^\| ([^|]+) \| (`.*) \|$", table, re.MULTILINE)
 
     assert guarantees

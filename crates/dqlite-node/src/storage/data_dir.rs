@@ -1,6 +1,6 @@
 //! The data directory: its lock, the meaning of its files, and how they are written.
 //!
-//! The section "The data directory" of `docs/internals.md` lists all files.
+//! The section "The data directory" of `docs/development/internals.md` lists all files.
 //!
 //! This module writes a file under a temporary name, syncs it and renames it. So the file is
 //! complete or absent.
