@@ -140,7 +140,9 @@ def test_examples_of_transfers_work(run, own_server, database, tmp_path):
 def test_examples_of_the_page_on_backups_work_in_an_empty_directory(
     environment, own_server, database, tmp_path
 ):
-    page = MANUAL.with_name("backup.md").read_text()
+    # The examples of an archive need a bucket, or the past days.
+    backups, _ = MANUAL.with_name("backup.md").read_text().split("\n## Archive\n")
+    page = backups + MANUAL.with_name("import.md").read_text()
     script = "".join(re.findall(r"```sh\n(.*?)```", page, re.DOTALL))
     script = re.sub(r"h1:9001(,h2:9001)?/", f"{own_server.address}/{database}", script)
     script = script.replace("h1:9001,h2:9001", own_server.address)
