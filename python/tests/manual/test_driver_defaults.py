@@ -1,4 +1,4 @@
-"""The table of defaults in docs/options.md says what the drivers of Python do."""
+"""The tables of modes and of defaults in the manual say what the drivers of Python do."""
 
 from __future__ import annotations
 
@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-PAGE = (Path(__file__).parents[3] / "docs/options.md").read_text()
+OPTIONS = (Path(__file__).parents[3] / "docs/options.md").read_text()
+TRANSACTIONS = (Path(__file__).parents[3] / "docs/transactions.md").read_text()
 
 # Each of these defines `opened`, which yields the driver's connection in a transaction, and a
 # function that runs SQL through the framework.
@@ -80,7 +81,7 @@ run_as_rival("ROLLBACK")
 with transaction_of_driver() as (_, run):
     before = run("SELECT a FROM t").fetchall()
     is_locked(run_as_rival, "UPDATE t SET a = a + 1")
-    isolation = "serializable" if run("SELECT a FROM t").fetchall() == before else "read committed"
+    promise = "Serializable" if run("SELECT a FROM t").fetchall() == before else "Atomic from"
 
 with transaction_of_driver() as (conn, run):
     run("UPDATE t SET a = 0")
@@ -95,7 +96,7 @@ with transaction_of_driver(timeout=100) as (conn, _):
     limits += ["the call"] if given.timeout in {100, 101} else []  # Django lets the wait end first
 
 reads, wait = f"`{conn.consistency}`", f"{defaults.busy_timeout:g} s"
-print(isolation, lock, keys, reads, wait, " and ".join(limits), sep=" | ", end="")
+print(promise, lock, keys, reads, wait, " and ".join(limits), sep=" | ", end="")
 """
 # The code of each driver, and its option for the wait for the lock.
 DRIVERS = {
@@ -107,6 +108,14 @@ DRIVERS = {
 }
 
 
+def default_mode(driver):
+    """The cells of the one row of the table of modes that is the default of this driver."""
+    lines = [line for line in TRANSACTIONS.splitlines() if line.startswith("| [")]
+    rows = [[cell.strip() for cell in line.split("|")[1:-1]] for line in lines]
+    (row,) = (row for row in rows if driver in row[-1].split(", "))
+    return row
+
+
 @pytest.mark.parametrize("driver", DRIVERS)
 def test_driver_behaves_as_its_row_says(driver, server, database):
     opened, wait_option = DRIVERS[driver]
@@ -116,4 +125,8 @@ def test_driver_behaves_as_its_row_says(driver, server, database):
 
     row = subprocess.check_output([sys.executable, "-c", head + opened + PRINT_ROW], text=True)
 
-    assert f"\n| {driver} | {row} |\n" in PAGE
+    promise, lock, defaults = row.split(" | ", 2)
+    _, documented_promise, documented_lock, _, _ = default_mode(driver)
+    assert documented_promise.startswith(promise)
+    assert documented_lock.partition(";")[0] == lock
+    assert f"\n| {driver} | {defaults} |\n" in OPTIONS
