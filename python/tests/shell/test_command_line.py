@@ -141,8 +141,9 @@ def test_examples_of_the_page_on_backups_work_in_an_empty_directory(
     environment, own_server, database, tmp_path
 ):
     # The examples of an archive need a bucket, or the past days.
-    backups, _ = MANUAL.with_name("backup.md").read_text().split("\n## Archive\n")
-    page = backups + MANUAL.with_name("import.md").read_text()
+    backups = MANUAL.with_name("backup.md").read_text()
+    backups = re.sub(r"\n## Archive\n.*?(?=\n## )", "", backups, flags=re.DOTALL)
+    page = MANUAL.with_name("import.md").read_text() + backups
     script = "".join(re.findall(r"```sh\n(.*?)```", page, re.DOTALL))
     script = re.sub(r"h1:9001(,h2:9001)?/", f"{own_server.address}/{database}", script)
     script = script.replace("h1:9001,h2:9001", own_server.address)
