@@ -22,12 +22,17 @@ CTRL_C = "import signal; signal.signal(signal.SIGINT, signal.default_int_handler
 class Machine:
     """A working directory, and the tutorial as its reader on that machine would adapt it."""
 
-    def __init__(self, directory, number, addresses, processes):
-        text = TUTORIAL.read_text().replace("NODE=10.0.0.1", f"NODE=10.0.0.{number}")
-        host, port = addresses[f"10.0.0.{number}:8000"].split(":")
-        text = text.replace("--host 10.0.0.1 --port 8000", f"--host {host} --port {port}")
-        for documented, real in addresses.items():
-            text = text.replace(documented, real)
+    def __init__(self, directory, number, ports, processes):
+        # The steps of "On a single machine", with free ports.
+        text = TUTORIAL.read_text()
+        (own,) = re.findall(r"`(&node\.address=.*?)`", text)
+        own = own.replace("127.0.1.1", f"127.0.1.{number}")
+        text = text.replace("&secret_file=secret", f"&secret_file=secret{own}")
+        text = text.replace("--host 10.0.0.1", f"--host 10.0.0.{number}")
+        text = text.replace("10.0.0.3/notes?", "10.0.0.3:9001/notes?").replace(
+            "10.0.0.", "127.0.1."
+        )
+        text = re.sub(r"(?<=[: ])(9001|8000)\b", lambda port: ports[port[0]], text)
         self.text, self.directory, self.processes = text, directory, processes
         self.path = {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", "no_proxy": "*"}
         directory.mkdir()
@@ -72,20 +77,20 @@ def steady(output):
 @pytest.mark.cluster
 @pytest.mark.needs("curl")
 def test_tutorial_survives_a_lost_machine_and_deploys_without_an_error(tmp_path, until):
-    documented = [f"10.0.0.{number}:{port}" for number in (1, 2, 3) for port in (9001, 8000)]
-    addresses = dict(zip(documented, free_addresses(6), strict=True))
+    free = [address.rpartition(":")[2] for address in free_addresses(2)]
+    ports = dict(zip(["9001", "8000"], free, strict=True))
     with ExitStack() as processes:
-        machines = [Machine(tmp_path / f"m{n}", n, addresses, processes) for n in (1, 2, 3)]
+        machines = [Machine(tmp_path / f"m{n}", n, ports, processes) for n in (1, 2, 3)]
         first, second, _ = machines
         before, after, backup = first.blocks("console")
-        application, users, migrations = first.blocks("python")
+        _, users, migrations = first.blocks("python")
         healthy, _ = first.blocks("text")
 
         def wait_for(verdict):
             until(lambda: f"\n{verdict}" in second.output("dqlite cluster status"), 60)
 
         def wait_for_server(number):
-            request = f"curl -s {addresses[f'10.0.0.{number}:8000']}/notes"
+            request = f"curl -s 127.0.1.{number}:{ports['8000']}/notes"
             until(lambda: first.output(request).startswith("["), 60)
             wait_for(healthy)
 
@@ -97,7 +102,7 @@ def test_tutorial_survives_a_lost_machine_and_deploys_without_an_error(tmp_path,
         for machine in machines:
             if machine is not first:
                 os.link(first.directory / "secret", machine.directory / "secret")
-            (machine.directory / "app.py").write_text(application)
+            (machine.directory / "app.py").write_text(machine.blocks("python")[0])
         servers = [machine.start("uvicorn") for machine in machines]
         for number in (1, 2, 3):
             wait_for_server(number)
@@ -113,11 +118,12 @@ def test_tutorial_survives_a_lost_machine_and_deploys_without_an_error(tmp_path,
 
         (first.directory / "users.py").write_text(CTRL_C + users)
         load = first.start("python users.py", stdout=subprocess.PIPE)
-        deployed = re.sub(r"(?s)MIGRATIONS = .*?\n]\n", migrations, application)
         for index, machine in enumerate(machines):
             stored = count()
             until(lambda stored=stored: count() > stored, 60)
-            (machine.directory / "app.py").write_text(deployed)
+            application = machine.directory / "app.py"
+            deployed = re.sub(r"(?s)MIGRATIONS = .*?\n]\n", migrations, application.read_text())
+            application.write_text(deployed)
             servers[index].send_signal(signal.SIGINT)
             servers[index].wait()
             servers[index] = machine.start("uvicorn")
