@@ -149,7 +149,8 @@ def test_sqlalchemy_and_django_options_are_documented():
 
 
 def test_every_exception_is_documented():
-    listed = [row[0].strip("`") for row in table_rows("errors.md", "Exceptions in Python")]
+    page = (ROOT / "docs/api/exceptions.md").read_text()
+    listed = re.findall(r"^### (\w+)\n\n\w", page, re.MULTILINE)  # with a description
     names = set(dqlite.exceptions.__all__) - {"Outcome", "Warning"}
     assert names <= set(listed)
 
