@@ -1,0 +1,1 @@
+"""The works of the part `breadth`, and the client that runs them on one system."""
