@@ -1,11 +1,10 @@
-"""What the benchmarks ask of Linux: a limited link, counters of bytes, and a node's threads."""
+"""What the benchmarks ask of Linux: counters of CPU time and of bytes, and a node's threads."""
 
 from __future__ import annotations
 
 import math
 import os
 import re
-import socket
 import subprocess
 import tempfile
 import threading
@@ -17,6 +16,8 @@ from pathlib import Path
 
 SECTOR_BYTES = 512
 WRITTEN_SECTORS_FIELD = 6
+ENDED_CHILDREN_FIELDS = slice(13, 15)
+"""`cutime` and `cstime` in /proc/PID/stat, counted from the end of the name."""
 CHECKPOINT_THREAD = "dqlite-snapshot"
 WATCH_EVERY_S = 0.01
 TOOL_TIMEOUT_S = 30
@@ -25,23 +26,25 @@ Span = tuple[float, float]
 """A start and an end, in seconds since 1970."""
 
 
-@contextmanager
-def limited_link(megabits: int | None) -> Iterator[None]:
-    """Limits loopback to this many Mbit/s. All traffic shares them, as on the link of a leader."""
-    if megabits is None:
-        yield
-        return
-    if [name for _, name in socket.if_nameindex()] != ["lo"]:
-        text = "the link is limited only in a network namespace that has nothing but loopback"
-        raise RuntimeError(text)
-
-    # The bucket must hold a packet, which has up to 64 KiB on loopback.
-    bucket = ["tbf", "rate", f"{megabits}mbit", "burst", "128k", "latency", "200ms"]
-    tool("tc", "qdisc", "add", "dev", "lo", "root", *bucket)
+def cpu_seconds(pid: int) -> float:
+    """The CPU time of a process and of all its descendants, also of those that have ended."""
     try:
-        yield
-    finally:
-        tool("tc", "qdisc", "delete", "dev", "lo", "root")
+        # This is the clock that `clock_getcpuclockid` returns. /proc counts only ticks of 10 ms.
+        own = time.clock_gettime(~pid << 3 | 2)
+        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    except OSError:  # The process has ended, and its parent has its time.
+        return 0.0
+
+    ended = sum(map(int, fields[ENDED_CHILDREN_FIELDS])) / os.sysconf("SC_CLK_TCK")
+    return own + ended + sum(map(cpu_seconds, children(pid)))
+
+
+def children(pid: int) -> list[int]:
+    found: list[int] = []
+    for path in Path(f"/proc/{pid}/task").glob("*/children"):
+        with suppress(OSError):  # The thread has ended.
+            found += map(int, path.read_text().split())
+    return found
 
 
 def disk_bytes() -> float:
@@ -59,11 +62,7 @@ def disk_bytes() -> float:
 
 def received_bytes(pid: int) -> int:
     """What the open TCP connections of a process and its children have received."""
-    family = {str(pid)}
-    for children in Path(f"/proc/{pid}/task").glob("*/children"):
-        with suppress(OSError):  # The thread has ended.
-            family.update(children.read_text().split())
-
+    family = set(map(str, [pid, *children(pid)]))
     total = 0
     for line in tool("ss", "--tcp", "--info", "--numeric", "--processes", "--oneline").splitlines():
         received = re.search(r"bytes_received:(\d+)", line)

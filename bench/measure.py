@@ -13,11 +13,16 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
-from statistics import mean, median
+from statistics import median
 
 ROOT = Path(__file__).resolve().parents[1]
+PYTHONPATH = f"{ROOT / 'bench'}:{ROOT / 'python'}"
+"""The Python clients use the package of this checkout."""
 OURS = "dqlite"
 """The name of the nodes under test. Rows and columns about a version begin with its name."""
+READ_COMMITTED = f"{OURS}, READ COMMITTED"
+POSTGRES = "PostgreSQL"
+FILE = "SQLite, a local file"
 CLIENT_TIMEOUT_S = 30
 """The time that a client may take beyond its measurement."""
 LEAST_SPEED_OVER_OTHERS = 0.98
@@ -28,7 +33,26 @@ Results = Mapping[str, float]
 Side = tuple[str, str]
 """The row and the column of a measurement in its table."""
 Sides = dict[Side, Callable[[], Results]]
-Taken = Mapping[Side, Results]
+
+
+class Taken(dict[Side, Results]):
+    """The medians of the turns of each side. A result that was not measured is NaN."""
+
+    def __init__(self, turns: Mapping[Side, Sequence[Results]]) -> None:
+        super().__init__({side: middle(results) for side, results in turns.items()})
+        self.turns = turns
+
+    def __missing__(self, side: Side) -> Results:
+        return middle([])
+
+    def ratio(self, side: Side, than: str, result: str) -> float:
+        """A side's result over that of another row, as the median of the ratios of the turns.
+
+        The machine's speed drifts, so a turn is compared only with the same turn of the other row.
+        """
+        pairs = zip(self.turns.get(side, ()), self.turns.get((than, side[1]), ()), strict=False)
+        ratios = [one[result] / other[result] for one, other in pairs]
+        return median(ratios) if ratios else math.nan
 
 
 @dataclass(frozen=True)
@@ -58,17 +82,17 @@ class Bench:
     others: Mapping[str, Path]
     """Older versions of the executable by name. They are printed, but not published."""
     workload: Path
-    hiqlite: Path
     postgres: Path
     python: Path
+    secret_file: Path
+    """The secret of all clusters of the run."""
     turns: int
     seconds: float
-    mebibytes: int
     scale_mebibytes: int
     orders: int
     commits: int
-    shop_turns: int
-    shop_seconds: float
+    works: str
+    """A pattern for the names of the works of the part `breadth`."""
     results: dict[str, list[Results]] = field(default_factory=dict)
     targets: list[Target] = field(default_factory=list)
     failures: list[str] = field(default_factory=list)
@@ -98,8 +122,8 @@ class Bench:
     def in_turns(self, sides: Sides, most_turns: int = sys.maxsize, prefix: str = "") -> Taken:
         """Measures each side once in each turn, in rotating order, and returns the medians.
 
-        A side that fails is out of the later turns. A result that was not measured is NaN.
-        `prefix` keeps the turns apart from those of another part with the same sides.
+        A side that fails is out of the later turns. `prefix` keeps the turns apart from those of
+        another part with the same sides.
         """
         results: dict[Side, list[Results]] = {side: [] for side in sides}
         for turn in range(min(self.turns, most_turns)):
@@ -110,29 +134,29 @@ class Bench:
                     print(".", end="", file=sys.stderr, flush=True)
         print(file=sys.stderr)
         self.results |= {prefix + ": ".join(side): turns for side, turns in results.items()}
-        medians = {side: middle(results[side]) for side in sides}
-        self.compare_versions(medians, prefix)
-        return defaultdict(lambda: middle([]), medians)
+        taken = Taken(results)
+        self.compare_versions(taken, prefix)
+        return taken
 
     def compare_versions(self, taken: Taken, prefix: str) -> None:
         """Sets a target for each side of an older version."""
-        for (row, column), theirs in taken.items():
+        for row, column in taken:
             other, comma, variant = row.partition(",")
-            ours = taken.get((OURS + comma + variant, column))
-            if other not in self.others or ours is None:
+            ours = (OURS + comma + variant, column)
+            if other not in self.others or ours not in taken:
                 continue
 
-            if "per_second" in ours:
-                ratio = ours["per_second"] / theirs["per_second"]
+            if "per_second" in taken[ours]:
+                ratio = taken.ratio(ours, row, "per_second")
             else:
-                ratio = theirs["median_ms"] / ours["median_ms"]
+                ratio = 1 / taken.ratio(ours, row, "median_ms")
             self.target(f"{prefix}{column}: speed over {row}", ratio, LEAST_SPEED_OVER_OTHERS)
 
-    def grid(self, name: str, corner: str, taken: Taken, cell: Callable[[Results], str]) -> None:
-        """A table with one cell for each side."""
+    def grid(self, name: str, corner: str, taken: Taken, result: str) -> None:
+        """A table with the cell of `compared` for each side."""
         rows, columns = (list(dict.fromkeys(labels)) for labels in zip(*taken, strict=True))
-        cells = {side: cell(results) for side, results in taken.items()}
-        body = [[row, *(cells.get((row, column), "-") for column in columns)] for row in rows]
+        rows.sort(key=lambda row: not row.startswith(OURS))
+        body = [[row, *(compared(taken, (row, it), result) for it in columns)] for row in rows]
         self.table(name, [corner, *columns], body)
 
     def table(self, name: str, head: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
@@ -143,41 +167,25 @@ class Bench:
     def target(self, text: str, ratio: float, limit: float, *, at_most: bool = False) -> None:
         self.targets.append(Target(text, ratio, limit, at_most))
 
-    def faster(self, taken: Taken, side: Side, than: str, limit: float) -> None:
+    def faster(self, taken: Taken, side: Side, than: str, limit: float, prefix: str = "") -> None:
         """The least ratio of a side's throughput to that of another row."""
-        ratio = taken[side]["per_second"] / taken[than, side[1]]["per_second"]
-        self.target(f"{side[1]}: throughput over {than}", ratio, limit)
+        ratio = taken.ratio(side, than, "per_second")
+        self.target(f"{prefix}{side[1]}: rate of {side[0]} over {than}", ratio, limit)
 
     def shorter(self, taken: Taken, side: Side, than: str, limit: float) -> None:
         """The greatest ratio of a side's time to that of another row."""
-        ratio = taken[side]["median_ms"] / taken[than, side[1]]["median_ms"]
-        self.target(f"{side[1]}: time over {than}", ratio, limit, at_most=True)
+        ratio = taken.ratio(side, than, "median_ms")
+        self.target(f"{side[1]}: time of {side[0]} over {than}", ratio, limit, at_most=True)
 
-    def rust(self, work: str, target: str, clients: int = 1, databases: int = 1) -> Results:
+    def rust(self, work: str, target: str, clients: int = 1, *options: object) -> Results:
         """Clients of the program `workload`."""
-        numbers = ["--clients", clients, "--databases", databases, "--seconds", self.seconds]
-        return json.loads(self.output([self.workload, "run", work, target, *numbers]))
-
-    def python_clients(self, client: str, work: str, url: str, clients: int = 1) -> Results:
-        """Clients of the program `clients.py`."""
         numbers = ["--clients", clients, "--seconds", self.seconds]
-        # This checkout has modules with the same names as dqlite-client and dqlite-dbapi.
-        is_ours = not client.startswith("dqlite-")
-        return self.script("clients.py", client, work, url, *numbers, uses_checkout=is_ours)
+        return json.loads(self.output([self.workload, "run", work, target, *numbers, *options]))
 
-    def has_other_packages(self) -> bool:
-        """Whether the interpreter has dqlite-client and dqlite-dbapi from PyPI."""
-        probe = [self.python, "-I", "-c", "import dqlitedbapi"]
-        is_installed = subprocess.run(probe, check=False, capture_output=True).returncode == 0
-        if not is_installed:
-            print("dqlite-client is skipped: it needs CPython 3.13", file=sys.stderr)
-        return is_installed
-
-    def script(self, name: str, *arguments: object, uses_checkout: bool = True) -> Results:
+    def script(self, module: str, *arguments: object) -> Results:
         """Clients of a Python program in this directory."""
-        path = str(ROOT / "python") if uses_checkout else ""
-        command = [self.python, ROOT / "bench" / name, *arguments]
-        return json.loads(self.output(command, PYTHONPATH=path))
+        command = [self.python, "-m", module, *arguments, "--seconds", self.seconds]
+        return json.loads(self.output(command, PYTHONPATH=PYTHONPATH))
 
     def output(self, command: Sequence[object], **environment: str) -> str:
         """What a program prints. It ends with its workers if it takes too long."""
@@ -196,11 +204,20 @@ class Bench:
 
 
 def middle(turns: Sequence[Results]) -> Results:
-    """The median of each result. Errors are averaged, because a median would hide rare ones."""
+    """The median of each result."""
     results: dict[str, float] = defaultdict(lambda: math.nan)
     for name in turns[0] if turns else ():
-        results[name] = (mean if name.endswith("failed") else median)(one[name] for one in turns)
+        results[name] = median(one[name] for one in turns)
     return results
+
+
+def compared(taken: Taken, side: Side, result: str) -> str:
+    """A rate or a time. A side of this project also has its ratio to PostgreSQL, in brackets."""
+    value = rate(taken[side]) if result == "per_second" else duration(taken[side][result])
+    ratio = taken.ratio(side, POSTGRES, result)
+    if not side[0].startswith(OURS) or math.isnan(ratio):
+        return value
+    return f"{value} ({ratio:.2f})"
 
 
 def markdown(head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
@@ -225,9 +242,9 @@ def digits(value: float, unit: str = "") -> str:
 
 
 def duration(milliseconds: float) -> str:
-    if milliseconds < 1:
+    if milliseconds < 0.995:
         return digits(milliseconds * 1000, " µs")
-    if milliseconds < 1000:
+    if milliseconds < 995:
         return digits(milliseconds, " ms")
     return digits(milliseconds / 1000, " s")
 

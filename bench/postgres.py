@@ -10,35 +10,33 @@ import signal
 import subprocess
 import sys
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import ExitStack
 from pathlib import Path
+from statistics import median
 
-from clusters import DELAY_US, START_TIMEOUT_S, child, directory, relay, wait_for
+from clusters import LOAD_TIMEOUT_S, START_TIMEOUT_S, child, directory, relay, wait_for
 from control_groups import MemoryGroup, evict
-from measure import Bench, Results
+from measure import POSTGRES, Bench, Results, p99
 
 from dqlite.testing import free_addresses
 
-POSTGRES = "PostgreSQL"
 OLDEST_VERSION = 15
 USER = "nobody" if os.geteuid() == 0 else None
 """The servers do not run as root."""
-ORDER_SCRIPT = r"""
-\set key random(1, 100000)
-BEGIN;
-INSERT INTO orders (customer) VALUES (:key) RETURNING id \gset
-INSERT INTO lines (order_id, article) VALUES (:id, 'tea');
-COMMIT;
-"""
-LOAD_TIMEOUT_S = 1800
+NEW_CLUSTER = ["-U", "postgres", "-A", "trust", "--no-sync", "--encoding=UTF8", "--locale=C"]
+"""The options of `initdb`. With this locale, texts compare byte by byte, as in SQLite."""
+NEW_CERTIFICATE = ["-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
+CONNECT_S = 0.02
+"""pgbench counts the time in which it connects, so it gets this much more for each client."""
 WARM_UP_S = 0.3
 """New sessions load the catalog and plan their statements."""
 
 
 class Postgres:
-    """A primary and two standbys. Only replication differs from the default configuration.
+    """A primary and two standbys. Only replication and TLS differ from the defaults.
 
+    With `round_trip_us`, the standbys and the clients of `url` reach the primary through a relay.
     With `groups`, there is one server in each. `load` runs before the standbys are copied.
     """
 
@@ -47,50 +45,48 @@ class Postgres:
         stack: ExitStack,
         bench: Bench,
         *,
-        delayed: bool,
-        delay_us: int = DELAY_US,
+        round_trip_us: int = 0,
         load: Sequence[str] = (),
         groups: Sequence[MemoryGroup] = (),
     ) -> None:
         self.bench, self.home, self.groups = bench, directory(stack), iter(groups)
         if USER:
             shutil.chown(self.home, USER)
-        primary, *standbys, relayed = free_addresses((len(groups) or 3) + 1)
+
+        primary, *standbys, relayed = free_addresses(4)
         self.port = port_of(primary)
         self.standby_ports = [port_of(standby) for standby in standbys]
-        self.pids: dict[str, int] = {}
-        """The main process of each server, by its port."""
-        if delayed:
-            relay(stack, bench, relayed, primary, delay_us)
-        source = f"host=127.0.0.1 port={port_of(relayed if delayed else primary)} user=postgres"
-        self.as_server(bench.postgres / "initdb", "-U", "postgres", "-A", "trust", "-N", self.port)
+        self.distant_port = port_of(relayed) if round_trip_us else self.port
+        self.pid_by_port: dict[str, int] = {}
+        """The main process of each server."""
+        if round_trip_us:
+            relay(stack, bench, relayed, primary, round_trip_us)
+
+        self.create_primary()
         if load:
             self.load(load)
         for port in self.standby_ports:
             self.as_server("cp", "-a", self.port, port)
             self.as_server("touch", f"{port}/standby.signal")
         evict(self.home) if groups else os.sync()
+
         self.start(stack, self.port, "synchronous_standby_names=ANY 1 (*)")
         # A standby that comes too early waits for seconds before it tries again.
         wait_for(lambda: self.psql("SELECT 1").returncode == 0, "the primary does not respond")
         for port in self.standby_ports:
-            self.start(stack, port, f"primary_conninfo={source}")
+            self.start(stack, port, f"primary_conninfo={self.url()}")
         count = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'"
         wait_for(lambda: self.psql(count).stdout == f"{len(standbys)}\n", "a standby is missing")
 
     def url(self, port: str | None = None) -> str:
-        return f"postgresql://postgres@127.0.0.1:{port or self.port}/postgres"
+        """By default, the URL of a client on another machine than the primary's."""
+        address = f"127.0.0.1:{port or self.distant_port}"
+        return f"postgresql://postgres@{address}/postgres?sslmode=require"
 
-    def unix_url(self) -> str:
-        return f"postgresql://postgres@/postgres?host={self.home}&port={self.port}"
+    def pids(self) -> list[int]:
+        return list(self.pid_by_port.values())
 
-    def distant_url(self, stack: ExitStack, bench: Bench, round_trip_us: int) -> str:
-        """The URL of a relay in front of the primary."""
-        home, primary = directory(stack), f"127.0.0.1:{self.port}"
-        relay(stack, bench, home / f".s.PGSQL.{self.port}", primary, round_trip_us // 2)
-        return f"postgresql://postgres@/postgres?host={home}&port={self.port}"
-
-    def execute(self, statements: Sequence[str]) -> None:
+    def execute(self, statements: Iterable[str]) -> None:
         """Runs statements that were written for SQLite."""
         for sql in statements:
             self.value(sql.replace("INTEGER PRIMARY KEY", "bigserial PRIMARY KEY"))
@@ -102,15 +98,10 @@ class Postgres:
             raise RuntimeError(done.stderr)
         return done.stdout.strip()
 
-    def orders(self, clients: int, url: str | None = None) -> Results:
-        """BEGIN, two inserts and COMMIT, as prepared statements over TCP."""
-        return self.pgbench(ORDER_SCRIPT, clients, self.bench.seconds, url)
-
-    def pgbench(
-        self, text: str, clients: int, measured_s: float, url: str | None = None
-    ) -> Results:
-        url = url or self.url()
-        seconds = math.ceil(measured_s + WARM_UP_S)
+    def pgbench(self, text: str, clients: int, measured_s: float | None = None) -> Results:
+        """Clients that repeat a script, as prepared statements."""
+        url, measured_s = self.url(), measured_s or self.bench.seconds
+        seconds = math.ceil(clients * CONNECT_S + WARM_UP_S + measured_s)
         with tempfile.TemporaryDirectory(prefix="bench-") as name:
             script = Path(name, "script.sql")
             script.write_text(text)
@@ -119,25 +110,22 @@ class Postgres:
             program = self.bench.postgres / "pgbench"
             self.bench.output([program, *options, *numbers, f"--log-prefix={name}/log", url])
             logs = "".join(log.read_text() for log in Path(name).glob("log.*"))
-        # A line has the client, a number, the latency, the script, and the end in seconds and µs.
-        lines = [list(map(int, line.split())) for line in logs.splitlines()]
-        ends = [(line[4] + line[5] / 1e6, line[2] / 1000) for line in lines]
-        begin = min(ends)[0] + WARM_UP_S
-        took = min(measured_s, max(ends)[0] - begin)
-        times = sorted(time for end, time in ends if begin < end <= begin + took)
-        return {
-            "per_second": len(times) / took,
-            "median_ms": times[len(times) // 2],
-            "p99_ms": times[(len(times) - 1) * 99 // 100],
-            "operations": len(lines),
-        }
+        return results_of_log(logs, measured_s)
+
+    def create_primary(self) -> None:
+        self.as_server(self.bench.postgres / "initdb", *NEW_CLUSTER, self.port)
+
+        files = ["-keyout", f"{self.port}/server.key", "-out", f"{self.port}/server.crt"]
+        self.as_server("openssl", "req", *NEW_CERTIFICATE, "-subj", "/CN=bench", *files)
 
     def start(self, stack: ExitStack, port: str, setting: str) -> None:
         command = [self.bench.postgres / "postgres", "-D", port, "-p", port, "-k", self.home]
         log = stack.enter_context((self.home / f"{port}.log").open("w"))
-        options = {"user": USER, "cwd": self.home, "stderr": log}
-        server = child(stack, [*command, "-c", setting], signal.SIGQUIT, **options)
-        self.pids[port] = server.pid
+        # A standby looks for a client certificate in HOME, and fails if it may not read there.
+        env = os.environ | {"HOME": str(self.home)}
+        options = {"user": USER, "cwd": self.home, "env": env, "stderr": log}
+        server = child(stack, [*command, "-c", "ssl=on", "-c", setting], signal.SIGQUIT, **options)
+        self.pid_by_port[port] = server.pid
         if group := next(self.groups, None):
             group.add(server.pid)
 
@@ -150,22 +138,49 @@ class Postgres:
 
     def as_server(self, *command: str | Path, text: str = "") -> None:
         options = {"user": USER, "cwd": self.home, "timeout": LOAD_TIMEOUT_S}
-        subprocess.check_output(command, input=text.encode(), **options)
+        done = subprocess.run(
+            command, input=text, text=True, capture_output=True, check=False, **options
+        )
+        if done.returncode:
+            raise RuntimeError(done.stderr)
 
     def psql(
         self, sql: str, port: str | None = None, timeout: float = START_TIMEOUT_S
     ) -> subprocess.CompletedProcess[str]:
-        command = [self.bench.postgres / "psql", "-XAt", "-c", sql, self.url(port)]
+        command = [self.bench.postgres / "psql", "-XAt", "-c", sql, self.url(port or self.port)]
         return subprocess.run(command, capture_output=True, text=True, check=False, timeout=timeout)
 
 
+def results_of_log(log: str, measured_s: float) -> Results:
+    """Counts the transactions of pgbench from the time at which all its clients are warm."""
+    ends: list[tuple[float, float]] = []
+    first_ends: dict[int, float] = {}
+    for line in log.splitlines():
+        client, _, latency_us, _, end_s, end_us = map(int, line.split())
+        ends.append((end_s + end_us / 1e6, latency_us / 1000))
+        first_ends.setdefault(client, ends[-1][0])
+
+    begin = max(first_ends.values(), default=0) + WARM_UP_S
+    times = [time for end, time in ends if begin < end <= begin + measured_s]
+    if not times:
+        text = "pgbench has needed all its time to connect; raise --seconds"
+        raise RuntimeError(text)
+
+    return {
+        "per_second": len(times) / min(measured_s, max(ends)[0] - begin),
+        "median_ms": median(times),
+        "p99_ms": p99(times),
+        "operations": len(ends),
+    }
+
+
 def postgres_nodes(
-    stack: ExitStack, bench: Bench, tables: Sequence[str], *, delayed: bool = False
+    stack: ExitStack, bench: Bench, tables: Sequence[str], *, round_trip_us: int = 0
 ) -> dict[str, Postgres]:
     if not is_installed(bench):
         return {}
     with bench.attempt(POSTGRES):
-        cluster = Postgres(stack, bench, delayed=delayed)
+        cluster = Postgres(stack, bench, round_trip_us=round_trip_us)
         cluster.execute(tables)
         return {POSTGRES: cluster}
     return {}

@@ -14,17 +14,17 @@ import platform
 import re
 import sys
 import time
+from contextlib import ExitStack
 from itertools import dropwhile
 from pathlib import Path
 
 import postgres
+from clusters import directory
 from measure import OURS, ROOT, Bench, markdown
 from parts import (
-    applications,
+    breadth,
     chart,
-    distant,
     failover,
-    large,
     machines,
     over_http,
     partitions,
@@ -33,37 +33,36 @@ from parts import (
     routing,
     scale,
     shop,
+    shop_bytes,
     tenants,
+    tpcc,
+    transactions,
     writes,
 )
 
 PARTS = {
     "machines": machines.machines,
-    "routing": routing.routing,
     "failover": failover.failover,
+    "shop": shop.shop,
+    "transactions": transactions.transactions,
+    "writers": writes.writers,
+    "reads": reads.reads,
+    "tpcc": tpcc.tpcc,
+    "breadth": breadth.breadth,
+    "large-shop": shop.large_shop,
+    "shop-bytes": shop_bytes.shop_bytes,
+    "routing": routing.routing,
     "partitions": partitions.partitions,
     "pressure": pressure.pressure,
-    "shop": shop.shop,
-    "large-shop": shop.large_shop,
-    "writers": writes.writers,
-    "transactions": writes.transactions,
-    "distant": distant.distant,
-    "applications": applications.applications,
-    "reads": reads.reads,
     "http": over_http.http,
-    "commit": large.commit,
-    "python": reads.python,
-    "start": large.start,
     "tenants": tenants.tenants,
 }
-LARGE_PARTS = {"cached": scale.cached, "scale": scale.scale}
-"""These run only when they are named."""
-ALL_PARTS = PARTS | LARGE_PARTS
+ALL_PARTS = PARTS | {"scale": scale.scale}
+"""The last one runs only when it is named."""
 PROGRAMS = {
     "executable": ("the nodes to measure", "python/dqlite/_bin/dqlite"),
-    "workload": ("the Rust clients, the floor and the relay", "target/release/workload"),
+    "workload": ("the Rust clients and the relay", "target/release/workload"),
     "python": ("the interpreter with requirements.txt", "target/bench/venv/bin/python"),
-    "hiqlite": ("the nodes of hiqlite", "target/bench/hiqlite/release/hiqlite-bench"),
 }
 ISOLATED = "--isolated"
 """The first argument of this program, once it is in its network namespace."""
@@ -71,21 +70,19 @@ ISOLATED = "--isolated"
 
 def main() -> int:
     is_isolated = sys.argv[1:2] == [ISOLATED]
-    given, bench = options(sys.argv[1 + is_isolated :])
+    given = options(sys.argv[1 + is_isolated :])
     if not is_isolated:
         isolate()
-    describe_machine(bench)
-    for name in given.parts or PARTS:
-        begun = time.monotonic()
-        with bench.attempt(name):
-            ALL_PARTS[name](bench)
-        took, load = time.monotonic() - begun, os.getloadavg()[0]
-        print(f"{name}: {took:.0f} s, load average {load:.1f}", file=sys.stderr)
-        # An interrupted run keeps its finished parts.
-        for page in given.update:
-            update(page, bench)
-        if given.json:
-            given.json.write_text(json.dumps(bench.results, indent=1))
+
+    # Otherwise each client would compile the package of this checkout again.
+    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+
+    with ExitStack() as stack:
+        bench = new_bench(given, directory(stack) / "secret")
+        bench.output([bench.executable, "secret", "new", bench.secret_file])
+        describe_machine(bench)
+        run_parts(given, bench)
+
     print(markdown(["target", "ratio", "limit", ""], [one.cells() for one in bench.targets]))
     for failure in bench.failures:
         print(f"FAILED: {failure}")
@@ -93,7 +90,22 @@ def main() -> int:
     return 1 if bench.failures or is_missed else 0
 
 
-def options(arguments: list[str]) -> tuple[argparse.Namespace, Bench]:
+def run_parts(given: argparse.Namespace, bench: Bench) -> None:
+    for name in given.parts or PARTS:
+        begun = time.monotonic()
+        with bench.attempt(name):
+            ALL_PARTS[name](bench)
+        took, load = time.monotonic() - begun, os.getloadavg()[0]
+        print(f"{name}: {took:.0f} s, load average {load:.1f}", file=sys.stderr)
+
+        # An interrupted run keeps its finished parts.
+        for page in given.update:
+            update(page, bench)
+        if given.json:
+            given.json.write_text(json.dumps(bench.results, indent=1))
+
+
+def options(arguments: list[str]) -> argparse.Namespace:
     described = "\n".join(f"  {name:14}{part.__doc__}" for name, part in ALL_PARTS.items())
     parser = argparse.ArgumentParser(
         description=__doc__,
@@ -101,15 +113,13 @@ def options(arguments: list[str]) -> tuple[argparse.Namespace, Bench]:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     add = parser.add_argument
-    add("parts", nargs="*", metavar="PART", help="parts to run, by default all but the last two")
+    add("parts", nargs="*", metavar="PART", help="parts to run, by default all but the last")
     add("--turns", type=int, default=5, help="turns of each table; 5")
     add("--seconds", type=float, default=3, help="of each measurement; 3")
-    add("--mebibytes", type=int, default=2000, help="the data for the part start; 2000")
     add("--scale-mebibytes", type=int, default=10_240, help="the data for the part scale; 10240")
     add("--orders", type=int, default=300_000, help="that the shop has at first; 300000")
     add("--commits", type=int, default=30_000, help="over which the shop counts bytes; 30000")
-    add("--shop-turns", type=int, default=3, help="turns of the shop; 3")
-    add("--shop-seconds", type=float, default=3, help="of each turn of the shop; 3")
+    add("--works", default="", metavar="PATTERN", help="of the names of the works of breadth; all")
     for name, (text, default) in PROGRAMS.items():
         add(f"--{name}", type=Path, default=ROOT / default, help=f"{text}; {default}")
     newest = max(Path("/usr/lib/postgresql").glob("??/bin"), default=Path("/usr/bin"))
@@ -120,28 +130,33 @@ def options(arguments: list[str]) -> tuple[argparse.Namespace, Bench]:
     add("--update", action="append", default=[], type=Path, metavar="FILE", help=text)
     add("--json", type=Path, help="a file for the results of all turns")
     add("--check", action="store_true", help="status 1 if a target is missed")
+
     given = parser.parse_args(arguments)
     if unknown := set(given.parts) - set(ALL_PARTS):
         parser.error(f"unknown part {min(unknown)!r}; there are {', '.join(ALL_PARTS)}")
-    others = dict(other.partition("=")[::2] for other in given.other)
-    if any(name == OURS or "," in name for name in others):
-        parser.error(f"the name of another version cannot be {OURS} or contain a comma")
-    bench = Bench(
-        others={name: Path(path).absolute() for name, path in others.items()},
+    given.other = dict(other.partition("=")[::2] for other in given.other)
+    if any(name.startswith(OURS) or "," in name for name in given.other):
+        parser.error(f"the name of another version cannot begin with {OURS} or contain a comma")
+
+    programs = [getattr(given, name) for name in PROGRAMS]
+    for path in (*programs, *given.other.values(), *given.update):
+        if not Path(path).is_file():
+            parser.error(f"there is no file {path}; `make bench` builds what it needs")
+    return given
+
+
+def new_bench(given: argparse.Namespace, secret_file: Path) -> Bench:
+    return Bench(
+        others={name: Path(path).absolute() for name, path in given.other.items()},
+        secret_file=secret_file,
         turns=given.turns,
         seconds=given.seconds,
-        mebibytes=given.mebibytes,
         scale_mebibytes=given.scale_mebibytes,
         orders=given.orders,
         commits=given.commits,
-        shop_turns=given.shop_turns,
-        shop_seconds=given.shop_seconds,
+        works=given.works,
         **{name: getattr(given, name).absolute() for name in [*PROGRAMS, "postgres"]},
     )
-    for path in (*bench.versions.values(), bench.workload, bench.python, *given.update):
-        if not path.is_file():
-            parser.error(f"there is no file {path}; `make bench` builds what it needs")
-    return given, bench
 
 
 def isolate() -> None:

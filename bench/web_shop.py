@@ -9,45 +9,23 @@ from __future__ import annotations
 import argparse
 import io
 import json
-import multiprocessing
 import random
-import sqlite3
-import sys
 import time
 import uuid
-from collections.abc import Callable
-from concurrent.futures import ProcessPoolExecutor
-from contextlib import nullcontext
-from functools import partial
-from statistics import median
 from typing import Any
-from urllib.parse import parse_qsl, urlsplit
 
-from orm import model
+from drivers import Driver, django_model, is_file, set_up_django
 from parts.shop_sql import CUSTOMERS, PRODUCTS
+from workers import Request, measure
 
 ORDERS = 2 * CUSTOMERS
-DATABASE = "bench"
-WARM_UP_REQUESTS = 10
 PAUSE_S = 0.004
 """The threads of a lightly loaded machine sleep between requests, and so do its processors."""
 PRODUCTS_ON_PAGE = 17
 HOT_PRODUCTS = 5
 PRICE = 100
-START_TIMEOUT_S = 30
-
-Request = Callable[[], object]
 
 urlpatterns: list[Any] = []
-inherited: dict[str, Any] = {}
-
-
-def is_postgres(target: str) -> bool:
-    return target.startswith("postgresql")
-
-
-def is_file(target: str) -> bool:
-    return target.endswith(".db")
 
 
 def draw(products: int, *, is_hot: bool = False) -> tuple[int, list[int]]:
@@ -57,24 +35,8 @@ def draw(products: int, *, is_hot: bool = False) -> tuple[int, list[int]]:
 
 
 def with_driver(given: argparse.Namespace) -> Request:
-    if is_postgres(given.target):
-        import psycopg
-
-        conn: Any = psycopg.connect(given.target, autocommit=True)
-        transaction, mark = conn.transaction, "%s"
-    elif is_file(given.target):
-        conn = sqlite3.connect(given.target, isolation_level=None)
-        transaction, mark = nullcontext, "?"  # a file serves only pages
-    else:
-        import dqlite
-
-        hosts = given.target.split(",")
-        conn = dqlite.connect(hosts, database=DATABASE, consistency=given.consistency)
-        transaction, mark = partial(conn.transaction, "concurrent"), "?"
-
-    def rows(sql: str, *values: object) -> list[Any]:
-        cursor = conn.execute(sql.replace("?", mark), values)
-        return cursor.fetchall() if cursor.description else []
+    driver = Driver(given.target, read_committed=given.read_committed)
+    rows = driver.rows
 
     def page() -> None:
         customer, products = draw(PRODUCTS_ON_PAGE)
@@ -87,7 +49,7 @@ def with_driver(given: argparse.Namespace) -> Request:
 
     def order() -> None:
         customer, products = draw(2, is_hot=given.hot)
-        with transaction():
+        with driver.transaction():
             assert rows("SELECT name, spent FROM customers WHERE id = ?", customer)
             for product in products:
                 assert rows("SELECT name, stock FROM products WHERE id = ?", product)
@@ -102,45 +64,23 @@ def with_driver(given: argparse.Namespace) -> Request:
     return page if given.work == "page" else order
 
 
-def set_up_django(given: argparse.Namespace) -> None:
-    import django
-    from django.conf import settings
-
-    if is_postgres(given.target):
-        database: dict[str, Any] = {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres"}
-        database |= {"USER": "postgres", "OPTIONS": dict(parse_qsl(urlsplit(given.target).query))}
-    elif is_file(given.target):
-        database = {"ENGINE": "django.db.backends.sqlite3", "NAME": given.target}
-    else:
-        database = {"ENGINE": "dqlite.django", "NAME": DATABASE, "HOST": given.target}
-        database["OPTIONS"] = {"consistency": given.consistency}
-        if given.read_committed:
-            database["OPTIONS"]["isolation_level"] = "read committed"
-        else:
-            database["OPTIONS"]["transaction_mode"] = "CONCURRENT"
-
-    settings.configure(
-        DATABASES={"default": database | {"CONN_MAX_AGE": None, "ATOMIC_REQUESTS": given.atomic}},
-        DEFAULT_AUTO_FIELD="django.db.models.BigAutoField",
-        ROOT_URLCONF=__name__,
-        DEBUG_PROPAGATE_EXCEPTIONS=True,
-        LOGGING_CONFIG=None,
-    )
-    django.setup()
-
-
 def with_django(given: argparse.Namespace) -> Request:
-    set_up_django(given)
+    set_up_django(
+        given.target,
+        read_committed=given.read_committed,
+        atomic_requests=given.atomic,
+        ROOT_URLCONF=__name__,
+    )
     from django.core.handlers.wsgi import WSGIHandler
     from django.db import transaction
     from django.db.models import BigIntegerField, F, TextField
     from django.http import HttpResponse
     from django.urls import path
 
-    customers = model("customers", name=TextField(), spent=BigIntegerField()).objects
-    products = model("products", name=TextField(), stock=BigIntegerField()).objects
-    orders = model("orders", uuid=TextField(), customer=BigIntegerField()).objects
-    lines = model("lines", order_id=BigIntegerField(), product=BigIntegerField()).objects
+    customers = django_model("customers", name=TextField(), spent=BigIntegerField()).objects
+    products = django_model("products", name=TextField(), stock=BigIntegerField()).objects
+    orders = django_model("orders", uuid=TextField(), customer=BigIntegerField()).objects
+    lines = django_model("lines", order_id=BigIntegerField(), product=BigIntegerField()).objects
 
     def page(_request: object) -> HttpResponse:
         customer, shown = draw(PRODUCTS_ON_PAGE)
@@ -175,31 +115,21 @@ def with_django(given: argparse.Namespace) -> Request:
     return request
 
 
-def work(given: argparse.Namespace) -> tuple[list[float], float]:
-    """The milliseconds of each request of one worker, and the seconds until the last has ended."""
-    request = with_driver(given) if given.client == "driver" else inherited["django"]
-    for _ in range(WARM_UP_REQUESTS):
+def after_crossing(request: Request, crossing_us: int) -> Request:
+    def routed() -> None:
+        time.sleep(crossing_us / 1e6)
         request()
-    inherited["ready"].wait(START_TIMEOUT_S)
 
-    times, start = [], time.perf_counter()
-    while (begun := time.perf_counter()) < start + given.seconds:
-        if given.crossing_us:
-            time.sleep(given.crossing_us / 1e6)
-        request()
-        times.append((time.perf_counter() - begun) * 1000)
-        time.sleep(PAUSE_S)
-    return times, time.perf_counter() - start
+    return routed if crossing_us else request
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("target", help="hosts with commas, a URL of PostgreSQL, or a file *.db")
+    parser.add_argument("target", help="a URL of dqlite or PostgreSQL, or the path of a file")
     parser.add_argument("work", choices=["page", "order"])
     parser.add_argument("client", choices=["driver", "django"])
-    parser.add_argument("--consistency", default="fresh")
     parser.add_argument("--atomic", action="store_true", help="set ATOMIC_REQUESTS")
-    parser.add_argument("--read-committed", action="store_true", help="Django's isolation level")
+    parser.add_argument("--read-committed", action="store_true", help="use dqlite's row locks")
     parser.add_argument("--hot", action="store_true", help="all orders share five products")
     parser.add_argument("--crossing-us", type=int, default=0, help="a request's way here and back")
     parser.add_argument("--clients", type=int, default=1)
@@ -209,17 +139,12 @@ def main() -> None:
         parser.error("a file has no replicas, so its orders are not comparable")
 
     # Each worker would otherwise import Django itself. It connects only at the first request.
-    if given.client == "django":
-        inherited["django"] = with_django(given)
+    django_request = with_django(given) if given.client == "django" else None
 
-    context = multiprocessing.get_context("fork")
-    inherited["ready"] = context.Barrier(given.clients)
-    with ProcessPoolExecutor(given.clients, context) as workers:
-        results = list(workers.map(work, [given] * given.clients))
+    def start(_number: int) -> Request:
+        return after_crossing(django_request or with_driver(given), given.crossing_us)
 
-    all_times = [one for times, _ in results for one in times]
-    seconds = max(seconds for _, seconds in results)
-    json.dump({"median_ms": median(all_times), "per_second": len(all_times) / seconds}, sys.stdout)
+    print(json.dumps(measure(start, given.clients, given.seconds, PAUSE_S)))
 
 
 if __name__ == "__main__":

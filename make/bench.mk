@@ -1,18 +1,14 @@
 ## Benchmarks
 
-# dqlite-client needs Python 3.13; with an older one the comparison leaves it out.
+# The published figures are of Python 3.13. An older one also works.
 target/bench/venv/.installed: bench/requirements.txt
 	$(or $(shell tools/find-python 3.13),$(PYTHON)) -m venv $(@D)
 	$(STAGE) "packages of the benchmarks" $(@D)/bin/pip install --requirement $<
 	touch $@
 
-.PHONY: bench-hiqlite
-bench-hiqlite: ## builds hiqlite, so that `make bench` compares with it
-	cargo build --locked --release --manifest-path bench/hiqlite/Cargo.toml --target-dir target/bench/hiqlite
-
 .PHONY: scale
 scale: ## 10 GiB under a memory limit of 512 MiB, beside SQLite and PostgreSQL (as root, 70 GB of disk)
-	$(MAKE) bench PARTS="cached scale"
+	$(MAKE) bench PARTS=scale
 
 .PHONY: bench-arrow
 bench-arrow: build-release ## bulk loads against single inserts, Arrow against rows

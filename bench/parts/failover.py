@@ -37,7 +37,7 @@ def failover(bench: Bench) -> None:
     """the longest pause of one writer when the leader is killed, freezes or is stopped"""
     bench = replace(bench, turns=TRIALS_PER_TURN * bench.turns)
     with ExitStack() as stack:
-        cluster = Nodes(stack, bench, bench.executable, delayed=False)
+        cluster = Nodes(stack, bench, bench.executable)
         cluster.execute(ROWS)
         faults = {KILLED: kill, FROZEN: freeze, STOPPED: stop}
         sides: Sides = {(OURS, name): partial(trial, cluster, it) for name, it in faults.items()}
@@ -77,7 +77,7 @@ def trial(cluster: Nodes, fault: Fault) -> Results:
 def write(cluster: Nodes, is_over: threading.Event) -> list[float]:
     """Returns the times at which the writes were acknowledged."""
     times = []
-    with dqlite.connect(cluster.url()) as connection:
+    with dqlite.connect(cluster.url(), consistency="fresh") as connection:
         while True:
             # The last write begins after the fault, so that a long pause has an end.
             is_last = is_over.wait(WRITE_PAUSE_S)

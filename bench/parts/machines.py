@@ -2,26 +2,22 @@
 
 from __future__ import annotations
 
-import sqlite3
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from functools import partial
 
-from clusters import Nodes, directory
-from measure import OURS, Bench, Results, Sides, duration, latency
-from postgres import POSTGRES, Postgres, is_installed
+from clusters import Nodes, local_file
+from measure import FILE, OURS, POSTGRES, READ_COMMITTED, Bench, Sides, latency
+from postgres import postgres_nodes
 from web_shop import ORDERS
 
 from parts.shop_sql import POSTGRES_DIALECT, SQLITE_DIALECT
 
 TITLE = "Time of a request on a follower's machine, 1 ms from the leader"
 ROUND_TRIP_US = 1000
-FRESH, LEADER = f"{OURS}, `fresh`", f"{OURS}, `leader`"
-
-FILE = "SQLite, a local file"
-
+PAGE, DJANGO_PAGE = "page, driver", "page, Django"
 COLUMNS = {
-    "page, driver": (["page", "driver"], 0.25),
-    "page, Django": (["page", "django"], 0.6),
+    PAGE: (["page", "driver"], 0.25),
+    DJANGO_PAGE: (["page", "django"], 0.6),
     "page, Django with `ATOMIC_REQUESTS`": (["page", "django", "--atomic"], 0.7),
     "order, driver": (["order", "driver"], 0.85),
     "order, Django": (["order", "django"], 1.0),
@@ -33,52 +29,30 @@ HEADLINE = "page with 20 reads on a follower's machine, 1 ms from the leader"
 def machines(bench: Bench) -> None:
     """pages and orders on a follower's machine, 1 ms from the leader, beside others"""
     with ExitStack() as stack:
-        ours = Nodes(stack, bench, bench.executable, delayed=True, delay_us=ROUND_TRIP_US // 2)
-        ours.execute(list(SQLITE_DIALECT.load(ORDERS)))
-        clients = {
-            FRESH: partial(run_beside_follower, bench, ours, "fresh"),
-            LEADER: partial(run_beside_follower, bench, ours, "leader"),
-        }
+        ours = Nodes(stack, bench, bench.executable, round_trip_us=ROUND_TRIP_US)
+        ours.execute(SQLITE_DIALECT.load(ORDERS))
+        tables = [*POSTGRES_DIALECT.load(ORDERS), "VACUUM ANALYZE"]
+        servers = postgres_nodes(stack, bench, tables, round_trip_us=ROUND_TRIP_US)
+        file = local_file(stack, SQLITE_DIALECT.load(ORDERS))
 
-        if is_installed(bench):
-            server = Postgres(stack, bench, delayed=True, delay_us=ROUND_TRIP_US // 2)
-            server.execute([*POSTGRES_DIALECT.load(ORDERS), "VACUUM ANALYZE"])
-            clients[POSTGRES] = partial(run, bench, server.distant_url(stack, bench, ROUND_TRIP_US))
-
-        sides: Sides = {
-            (name, column): partial(client, *words)
-            for name, client in clients.items()
-            for column, (words, _) in COLUMNS.items()
-        }
-        file = load_file(stack)
-        pages = {column: words for column, (words, _) in COLUMNS.items() if "page" in words}
-        sides |= {(FILE, name): partial(run, bench, file, *words) for name, words in pages.items()}
+        sides: Sides = {}
+        for column, (words, _) in COLUMNS.items():
+            run = partial(bench.script, "web_shop")
+            sides[OURS, column] = partial(run, ours.follower_url(), *words)
+            if column not in (PAGE, DJANGO_PAGE):
+                sides[READ_COMMITTED, column] = partial(sides[OURS, column], "--read-committed")
+            for name, server in servers.items():
+                sides[name, column] = partial(run, server.url(), *words)
+            if "page" in words:
+                sides[FILE, column] = partial(run, file, *words)
         taken = bench.in_turns(sides)
 
-    bench.grid("machines", "median", taken, latency)
+    bench.grid("machines", "median", taken, "median_ms")
     bench.charted |= {side: taken[side]["median_ms"] for side in sides if side[0] != FILE}
-    bench.headlines[HEADLINE] = duration(taken[FRESH, "page, driver"]["median_ms"])
+    bench.headlines[HEADLINE] = latency(taken[OURS, PAGE])
+
     for column, (_, limit) in COLUMNS.items():
-        bench.shorter(taken, (FRESH, column), POSTGRES, limit)
-    bench.shorter(taken, (FRESH, "page, Django"), FILE, 2.3)
-
-
-def load_file(stack: ExitStack) -> str:
-    file = directory(stack) / "shop.db"
-    with closing(sqlite3.connect(file, isolation_level=None)) as connection:
-        connection.execute("PRAGMA journal_mode = WAL")
-        for sql in SQLITE_DIALECT.load(ORDERS):
-            connection.execute(sql)
-    return str(file)
-
-
-def run_beside_follower(bench: Bench, nodes: Nodes, level: str, *words: str) -> Results:
-    """The client has the follower's Unix socket. Each address of a member is a relay."""
-    leader = nodes.leader()
-    follower = next(node for node in nodes.nodes if node is not leader)
-    hosts = ",".join([str(follower.socket_path), *nodes.addresses])
-    return run(bench, hosts, *words, "--consistency", level)
-
-
-def run(bench: Bench, target: str, *words: str) -> Results:
-    return bench.script("web_shop.py", target, *words, "--seconds", bench.seconds)
+        for row in (OURS, READ_COMMITTED):
+            if (row, column) in taken:
+                bench.shorter(taken, (row, column), POSTGRES, limit)
+    bench.shorter(taken, (OURS, DJANGO_PAGE), FILE, 1.3)

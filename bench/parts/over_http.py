@@ -6,18 +6,13 @@ from contextlib import ExitStack
 from functools import partial
 
 from clusters import DATABASE, Nodes
-from measure import Bench, Results, Side, Sides, digits
+from measure import Bench, Sides, digits
 
-from parts.writes import ORDERS, ROWS
+from parts.reads import POINTS
+from parts.transactions import ORDERS
+from parts.writes import ROWS
 
 CLIENTS = 16
-POINTS = [
-    "CREATE TABLE point (id INTEGER PRIMARY KEY, name TEXT)",
-    (
-        "WITH RECURSIVE n (id) AS (SELECT 1 UNION ALL SELECT id + 1 FROM n WHERE id < 100000) "
-        "INSERT INTO point SELECT id, 'name ' || id FROM n"
-    ),
-]
 WIRE, LEADER, FOLLOWER = "wire protocol", "HTTP, on the leader", "HTTP, through a follower"
 WORKS = {
     "single inserts": ("insert", 0.75),
@@ -31,10 +26,10 @@ WORKS = {
 def http(bench: Bench) -> None:
     """inserts, batches and point queries over HTTP, on the leader and through a follower"""
     with ExitStack() as stack:
-        cluster = Nodes(stack, bench, bench.executable, delayed=False, serves_http=True)
+        # The listener has no certificate, so the wire protocol has no TLS either.
+        cluster = Nodes(stack, bench, bench.executable, has_secret=False, serves_http=True)
         cluster.execute([*ROWS, *ORDERS, *POINTS])
-        leader = cluster.leader()
-        follower = next(node for node in cluster.nodes if node is not leader)
+        leader, follower = cluster.leader(), cluster.follower()
 
         sides: Sides = {}
         for column, (work, _) in WORKS.items():
@@ -45,12 +40,11 @@ def http(bench: Bench) -> None:
         taken = bench.in_turns(sides)
 
     # The rates of the wire protocol are in other tables, so this one has only the ratios.
-    shares: dict[Side, Results] = {}
-    for (row, column), results in taken.items():
-        if row != WIRE:
-            percent = 100 * results["per_second"] / taken[WIRE, column]["per_second"]
-            shares[row, column] = {"percent": percent}
-    bench.grid("http", f"{CLIENTS} clients", shares, lambda it: digits(it["percent"], " %"))
+    rows = []
+    for row in (LEADER, FOLLOWER):
+        shares = [taken.ratio((row, column), WIRE, "per_second") for column in WORKS]
+        rows.append([row, *(digits(100 * share, " %") for share in shares)])
+    bench.table("http", [f"{CLIENTS} clients", *WORKS], rows)
 
     for column, (_, share) in WORKS.items():
         bench.faster(taken, (LEADER, column), WIRE, share)

@@ -61,14 +61,12 @@ class Ours:
     """Three nodes with TLS, which are not restarted."""
 
     def __init__(self, stack: ExitStack, bench: Bench, executable: Path) -> None:
-        self.secret = bench.output([executable, "secret", "new"]).strip()
-        options = {"secret": self.secret, "restart": "never"}
-        self.cluster = Nodes(stack, bench, executable, delayed=False, options=options)
+        self.cluster = Nodes(stack, bench, executable, options={"restart": "never"})
         self.connection = stack.enter_context(self.connect())
         self.connection.execute("CREATE TABLE numbers (n INTEGER PRIMARY KEY)")
 
     def connect(self) -> dqlite.Connection:
-        return dqlite.connect(self.cluster.url(), secret=self.secret)
+        return dqlite.connect(self.cluster.url())
 
     def pids(self) -> list[int]:
         return [node.pid for node in self.cluster.nodes if node.pid]

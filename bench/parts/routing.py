@@ -6,11 +6,10 @@ from contextlib import ExitStack
 from functools import partial
 
 from clusters import Nodes
-from measure import OURS, Bench, Results, Sides, Taken, latency, rate
-from postgres import POSTGRES, Postgres, is_installed
+from measure import OURS, POSTGRES, Bench, Sides, Taken, latency, rate
+from postgres import Postgres, is_installed
 from web_shop import ORDERS
 
-from parts.machines import run, run_beside_follower
 from parts.shop_sql import POSTGRES_DIALECT, SQLITE_DIALECT
 
 ORDER = ["order", "django", "--read-committed"]
@@ -35,35 +34,28 @@ def routing(bench: Bench) -> None:
         bench.faster(taken, (OURS, many), POSTGRES, 1.1)
         bench.faster(taken, (OURS, hot), POSTGRES, 1.1)
         bench.faster(taken, (ROUTED, many), f"{POSTGRES}, routed", 1.0)
-    bench.table("routing", ["READ COMMITTED", "between machines", *COLUMNS], rows)
+    bench.table("routing", ["READ COMMITTED, with TLS", "between machines", *COLUMNS], rows)
 
 
 def measure(bench: Bench, distance: str, round_trip_us: int) -> Taken:
     routed = [*ORDER, "--crossing-us", str(round_trip_us)]
     with ExitStack() as stack:
-        ours = Nodes(stack, bench, bench.executable, delayed=True, delay_us=round_trip_us // 2)
-        ours.execute(list(SQLITE_DIALECT.load(ORDERS)))
+        ours = Nodes(stack, bench, bench.executable, round_trip_us=round_trip_us)
+        ours.execute(SQLITE_DIALECT.load(ORDERS))
         clients = {
-            OURS: partial(run_beside_follower, bench, ours, "fresh", *ORDER),
-            ROUTED: partial(run_beside_leader, bench, ours, *routed),
+            OURS: [ours.follower_url(), *ORDER],
+            ROUTED: [ours.url_beside(ours.leader()), *routed],
         }
 
         if is_installed(bench):
-            server = Postgres(stack, bench, delayed=True, delay_us=round_trip_us // 2)
+            server = Postgres(stack, bench, round_trip_us=round_trip_us)
             server.execute([*POSTGRES_DIALECT.load(ORDERS), "VACUUM ANALYZE"])
-            distant = server.distant_url(stack, bench, round_trip_us)
-            near = f"postgresql://postgres@/postgres?host=127.0.0.1&port={server.port}"
-            clients[POSTGRES] = partial(run, bench, distant, *ORDER)
-            clients[f"{POSTGRES}, routed"] = partial(run, bench, near, *routed)
+            clients[POSTGRES] = [server.url(), *ORDER]
+            clients[f"{POSTGRES}, routed"] = [server.url(server.port), *routed]
 
         sides: Sides = {
-            (name, f"{column}, {distance}"): partial(client, *words)
+            (name, f"{column}, {distance}"): partial(bench.script, "web_shop", *client, *words)
             for name, client in clients.items()
             for column, words in COLUMNS.items()
         }
         return bench.in_turns(sides, prefix="routing: ")
-
-
-def run_beside_leader(bench: Bench, nodes: Nodes, *words: str) -> Results:
-    """The URL names the socket's member. Otherwise the client would write through the relay."""
-    return run(bench, nodes.unix_url(), *words)

@@ -2,34 +2,39 @@
 
 from __future__ import annotations
 
-import json
-import os
-import random
 import shutil
 import subprocess
 import time
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from clusters import DATABASE, Cluster, Nodes, directory
+from clusters import DATABASE, Cluster, directory
 from control_groups import MemoryGroup, evict
 from kernel import split_latencies, watched_checkpoints
-from measure import OURS, Bench, Results, Sides, Taken, digits, duration, latency, p99, rate
-from postgres import POSTGRES, Postgres
+from measure import (
+    OURS,
+    POSTGRES,
+    Bench,
+    Results,
+    Sides,
+    Taken,
+    digits,
+    duration,
+    latency,
+    p99,
+    rate,
+)
+from postgres import Postgres
 
 import dqlite
-from dqlite.testing import free_addresses
 
 LIMIT_MEBIBYTES = 512
 ROWS_PER_MEBIBYTE = 1024
 """Four rows fill a page. Their text cannot be compressed by LZ4."""
 BATCH_MEBIBYTES = 4
-WRITTEN_COPIES = 6
-"""Each of three nodes writes each byte to its log and to its page file."""
-MAX_FLOOR_MEBIBYTES = 1024
 TABLE = "CREATE TABLE point (id INTEGER PRIMARY KEY, name TEXT, count INTEGER)"
 INSERT = (
     "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ?) "
@@ -42,8 +47,9 @@ POSTGRES_INSERT = (
 UPDATE = "UPDATE point SET count = 1 - count WHERE id = {}"
 SCAN = "SELECT sum(count) FROM point"
 TIMEOUT_S = 1800.0
-SECONDS = 10
-"""The time of each measurement, which spans several checkpoints."""
+UPDATE_FACTOR = 4
+"""Updates are measured this many times longer than other work, so that they meet checkpoints."""
+CHECKPOINT_RUN_FACTOR = 15
 WRITERS = 16
 SQLITE = "SQLite"
 
@@ -51,12 +57,11 @@ SQLITE = "SQLite"
 class LimitedNodes(Cluster):
     """Three nodes with default options, each in a group of its own."""
 
-    def __init__(self, stack: ExitStack, executable: Path) -> None:
-        super().__init__(free_addresses(3))
-        self.nodes: list[dqlite.Node] = []
+    def __init__(self, stack: ExitStack, executable: Path, secret_file: Path | None = None) -> None:
+        super().__init__(secret_file)
         for address in self.addresses:
             limited = MemoryGroup(stack, LIMIT_MEBIBYTES).wrap(executable)
-            options = {"executable": str(limited), "restart": "never"}
+            options = {"executable": str(limited), "restart": "never", **self.security}
             node = dqlite.Node(address, directory(stack) / "n", cluster=self.addresses, **options)
             stack.callback(node.stop)
             node.start()
@@ -67,9 +72,6 @@ class LimitedNodes(Cluster):
     def connect(self) -> dqlite.Connection:
         return dqlite.connect(self.url(), timeout=TIMEOUT_S, connect_timeout=TIMEOUT_S)
 
-    def follower(self) -> dqlite.Node:
-        return next(node for node in self.nodes if not node.is_leader)
-
     def evict(self) -> None:
         for node in self.nodes:
             evict(Path(node.data_dir) / "pages")
@@ -79,12 +81,12 @@ def scale(bench: Bench) -> None:
     """10 GiB under a memory limit of 512 MiB; needs root, 70 GB of disk and half an hour"""
     mebibytes = bench.scale_mebibytes
     with ExitStack() as stack:
-        small, large = (LimitedNodes(stack, bench.executable) for _ in range(2))
+        small, large = (LimitedNodes(stack, bench.executable, bench.secret_file) for _ in range(2))
         with small.connect() as connection:
             fill(connection, 100)
         with large.connect() as connection:
             rows = [["load", digits(mebibytes / timed(fill, connection, mebibytes), " MiB/s")]]
-        rows.append(["the same bytes to six files", digits(write_floor(mebibytes), " MiB/s")])
+
         tool = MemoryGroup(stack, LIMIT_MEBIBYTES).wrap(bench.executable)
         for step in (
             partial(starts, bench, small, large),
@@ -95,6 +97,7 @@ def scale(bench: Bench) -> None:
         ):
             with bench.attempt(step.func.__name__):
                 rows += step()
+
     head = [f"{mebibytes:,} MiB", OURS, "compared with", "its result"]
     bench.table("scale", head, [row + [""] * (len(head) - len(row)) for row in rows])
 
@@ -104,23 +107,6 @@ def fill(connection: dqlite.Connection, mebibytes: int) -> None:
     for begin in range(0, mebibytes, BATCH_MEBIBYTES):
         rows = min(BATCH_MEBIBYTES, mebibytes - begin) * ROWS_PER_MEBIBYTE
         connection.execute(INSERT, (rows,))
-
-
-def write_floor(mebibytes: int) -> float:
-    """The MiB/s of a load that only writes and syncs the copies of each batch."""
-    batch = random.randbytes(BATCH_MEBIBYTES << 20)
-    batches = max(min(mebibytes, MAX_FLOOR_MEBIBYTES) // BATCH_MEBIBYTES, 1)
-
-    def write(path: Path) -> None:
-        with path.open("wb") as file:
-            for _ in range(batches):
-                file.write(batch)
-                file.flush()
-                os.fdatasync(file.fileno())
-
-    with ExitStack() as stack, ThreadPoolExecutor(WRITTEN_COPIES) as threads:
-        paths = [directory(stack) / "copy" for _ in range(WRITTEN_COPIES)]
-        return batches * BATCH_MEBIBYTES / timed(lambda: list(threads.map(write, paths)))
 
 
 def starts(bench: Bench, small: LimitedNodes, large: LimitedNodes) -> list[list[str]]:
@@ -150,7 +136,7 @@ def replacement(bench: Bench, cluster: LimitedNodes) -> list[list[str]]:
     node = cluster.follower()
     other = next(Path(it.data_dir) for it in cluster.nodes if it is not node)
 
-    def replace() -> Results:
+    def rejoin() -> Results:
         node.stop(TIMEOUT_S)
         shutil.rmtree(node.data_dir)
         cluster.evict()
@@ -165,7 +151,7 @@ def replacement(bench: Bench, cluster: LimitedNodes) -> list[list[str]]:
             return {"median_ms": timed(run, shell, "-c", script, other / "pages", target) * 1000}
 
     ours = (OURS, "replacement")
-    taken = bench.in_turns({ours: replace, ("cp", ours[1]): copy}, most_turns=3)
+    taken = bench.in_turns({ours: rejoin, ("cp", ours[1]): copy}, most_turns=3)
     bench.shorter(taken, ours, "cp", 2)
     return [compared(taken, "replacing a machine", "`cp` and `sync`", latency)]
 
@@ -176,8 +162,7 @@ def reads(bench: Bench, cluster: LimitedNodes, tool: Path) -> list[list[str]]:
         file, group = directory(stack) / "backup.db", MemoryGroup(stack, LIMIT_MEBIBYTES)
         shell = group.wrap(Path(shutil.which("sqlite3") or "sqlite3"))
         backup = backups(bench, cluster, tool, shell, file)
-        leader = next(node for node in cluster.nodes if node.is_leader)
-        url = f"dqlite+unix://{leader.socket_path}?address={leader.address}&database={DATABASE}"
+        url = cluster.follower_url()
         connection = stack.enter_context(cluster.connect())
 
         def cold(measure: Callable[[], Results]) -> Callable[[], Results]:
@@ -186,10 +171,10 @@ def reads(bench: Bench, cluster: LimitedNodes, tool: Path) -> list[list[str]]:
         def scan(*call: object) -> Callable[[], Results]:
             return cold(lambda: {"median_ms": timed(*call) * 1000})
 
-        point, workload = "cold point query", group.wrap(bench.workload)
+        point, limited = "cold point query", replace(bench, workload=group.wrap(bench.workload))
         sides: Sides = {
-            (OURS, point): cold(partial(at_random, bench, bench.workload, "point", url)),
-            (SQLITE, point): cold(partial(at_random, bench, workload, "sqlite-point", file)),
+            (OURS, point): cold(partial(at_random, bench, "point", url)),
+            (SQLITE, point): cold(partial(at_random, limited, "sqlite-point", str(file))),
             (OURS, "cold scan"): scan(connection.fetchval, SCAN),
             (SQLITE, "cold scan"): scan(run, shell, file, SCAN),
         }
@@ -225,18 +210,20 @@ def backups(bench: Bench, cluster: LimitedNodes, tool: Path, shell: Path, file: 
 
 
 def updates(bench: Bench, cluster: LimitedNodes) -> list[list[str]]:
-    """Updates of random rows, beside PostgreSQL with one synchronous standby."""
+    """Updates of random rows, beside PostgreSQL with one synchronous standby of two."""
     rows, column = bench.scale_mebibytes * ROWS_PER_MEBIBYTE, f"updates by {WRITERS} clients"
     with ExitStack() as stack:
         load = [TABLE, POSTGRES_INSERT.format(rows), "ANALYZE"]
-        groups = [MemoryGroup(stack, LIMIT_MEBIBYTES) for _ in range(2)]
-        postgres = Postgres(stack, bench, delayed=False, load=load, groups=groups)
+        groups = [MemoryGroup(stack, LIMIT_MEBIBYTES) for _ in cluster.nodes]
+        postgres = Postgres(stack, bench, load=load, groups=groups)
         script = f"\\set key random(1, {rows})\n{UPDATE.format(':key')};\n"
-        ours = partial(at_random, bench, bench.workload, "update", cluster.url(), WRITERS)
-        theirs = partial(postgres.pgbench, script, WRITERS, SECONDS)
+
+        longer = replace(bench, seconds=UPDATE_FACTOR * bench.seconds)
+        ours = partial(at_random, longer, "update", cluster.follower_url(), WRITERS)
+        theirs = partial(postgres.pgbench, script, WRITERS, longer.seconds)
         taken = bench.in_turns({(OURS, column): ours, (POSTGRES, column): theirs})
     bench.faster(taken, (OURS, column), POSTGRES, 1)
-    during, outside = checkpoint_latencies(bench, cluster, rows)
+    during, outside = checkpoint_latencies(bench, cluster)
     bench.target("update: p99 during a checkpoint over outside", during / outside, 2, at_most=True)
     return [
         compared(taken, column, POSTGRES, rate),
@@ -244,13 +231,12 @@ def updates(bench: Bench, cluster: LimitedNodes) -> list[list[str]]:
     ]
 
 
-def checkpoint_latencies(bench: Bench, cluster: LimitedNodes, rows: int) -> tuple[float, float]:
+def checkpoint_latencies(bench: Bench, cluster: LimitedNodes) -> tuple[float, float]:
     """The p99 in milliseconds while any node writes a checkpoint, and while none does."""
-    pids = [node.pid for node in cluster.nodes]
-    with ExitStack() as stack, watched_checkpoints(pids) as checkpoints:
+    longer = replace(bench, seconds=CHECKPOINT_RUN_FACTOR * bench.seconds)
+    with ExitStack() as stack, watched_checkpoints(cluster.pids()) as checkpoints:
         log = directory(stack) / "log"
-        options = ["--seconds", 6 * SECONDS, "--random-keys", rows, "--log", log]
-        run(bench.workload, "run", "update", cluster.url(), *options)
+        at_random(longer, "update", cluster.follower_url(), 1, "--log", log)
         lines = log.read_text().splitlines()
 
     during, outside = split_latencies(lines, checkpoints.values())
@@ -258,35 +244,17 @@ def checkpoint_latencies(bench: Bench, cluster: LimitedNodes, rows: int) -> tupl
 
 
 def sizes(cluster: LimitedNodes) -> list[list[str]]:
-    """The most that any node takes. Nodes return free memory every 30 s."""
-    time.sleep(35)
-
-    def memory(name: str) -> int:
-        lines = [Path(f"/proc/{it.pid}/status").read_text().splitlines() for it in cluster.nodes]
-        return max(int(it.split()[1]) for one in lines for it in one if it.startswith(name)) >> 10
+    """The most that any node takes."""
+    peaks_kibibytes = []
+    for pid in cluster.pids():
+        status = Path(f"/proc/{pid}/status").read_text()
+        peaks_kibibytes.append(int(status.partition("VmHWM:")[2].split()[0]))
 
     disk = max(node.status()["disk"]["data_dir_bytes"] for node in cluster.nodes) >> 20
     return [
-        ["memory of an idle node", digits(memory("VmRSS"), " MiB")],
-        ["peak memory of a node", digits(memory("VmHWM"), " MiB")],
+        ["peak memory of a node", digits(max(peaks_kibibytes) >> 10, " MiB")],
         ["disk of a node", digits(disk, " MiB")],
     ]
-
-
-def cached(bench: Bench) -> None:
-    """point queries on 1 GiB that is all in memory"""
-    with ExitStack() as stack:
-        sides: Sides = {}
-        for name, executable in bench.versions.items():
-            cluster = Nodes(stack, bench, executable, delayed=False)
-            with dqlite.connect(cluster.url(), timeout=TIMEOUT_S) as connection:
-                fill(connection, 1024)
-                connection.execute(SCAN).fetchall()
-            arguments = ["point", cluster.unix_url(), "--random-keys", 1024 * ROWS_PER_MEBIBYTE]
-            command = [bench.workload, "run", *arguments, "--seconds", bench.seconds]
-            sides[name, "1 reader, 1 GiB"] = lambda it=command: json.loads(bench.output(it))
-        taken = bench.in_turns(sides)
-    bench.grid("cached", "point queries", taken, rate)
 
 
 def compared(taken: Taken, work: str, other: str, cell: Callable[[Results], str]) -> list[str]:
@@ -295,10 +263,9 @@ def compared(taken: Taken, work: str, other: str, cell: Callable[[Results], str]
     return [work, ours, other, theirs]
 
 
-def at_random(bench: Bench, workload: Path, work: str, target: object, clients: int = 1) -> Results:
+def at_random(bench: Bench, work: str, target: str, clients: int = 1, *options: object) -> Results:
     keys = bench.scale_mebibytes * ROWS_PER_MEBIBYTE
-    options = ["--clients", clients, "--seconds", SECONDS, "--random-keys", keys]
-    return json.loads(run(workload, "run", work, target, *options))
+    return bench.rust(work, target, clients, "--random-keys", keys, *options)
 
 
 def run(*command: object) -> str:

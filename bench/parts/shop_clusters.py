@@ -2,27 +2,26 @@
 
 from __future__ import annotations
 
-import json
 import signal
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from clusters import Nodes, child, directory, wait_for
+from clusters import LOAD_TIMEOUT_S, Nodes, child, directory, wait_for
 from kernel import CheckpointThreads
 from measure import Bench, Results
-from postgres import LOAD_TIMEOUT_S, Postgres
+from postgres import Postgres
 
 import dqlite
 from parts.shop_sql import CUSTOMERS, ORDER, POSTGRES_DIALECT, SQLITE_DIALECT, UPDATE
 
 
 class OurShop:
-    """Three nodes with default options, and the Rust client."""
+    """Three nodes, and the Rust client."""
 
     def __init__(self, stack: ExitStack, bench: Bench, executable: Path, orders: int) -> None:
         self.bench, self.executable = bench, executable
-        self.cluster = Nodes(stack, bench, executable, delayed=False)
+        self.cluster = Nodes(stack, bench, executable)
 
         self.scripts = directory(stack)
         for work in (UPDATE, ORDER):
@@ -35,14 +34,13 @@ class OurShop:
             self.loaded_bytes = pages * connection.fetchval("PRAGMA page_size")
         self.settle()
 
-    def run(self, work: str, clients: int, log: Path | None = None) -> Results:
-        """One turn. `log` gets the start and the latency of each commit."""
-        command = [self.bench.workload, "run", "script", self.cluster.url()]
-        command += ["--script", self.scripts / work, "--random-keys", CUSTOMERS]
-        command += ["--clients", clients, "--seconds", self.bench.seconds]
-        if log:
-            command += ["--log", log]
-        return json.loads(self.bench.output(command))
+    def run(
+        self, work: str, clients: int, *options: object, has_row_locks: bool = False
+    ) -> Results:
+        """One turn. The options are those of `workload run`."""
+        kind = "read-committed-script" if has_row_locks else "script"
+        script = ["--script", self.scripts / work, "--random-keys", CUSTOMERS]
+        return self.bench.rust(kind, self.cluster.follower_url(), clients, *script, *options)
 
     def settle(self) -> None:
         """Waits until the nodes have no work left that would disturb the next measurement."""
@@ -53,13 +51,6 @@ class OurShop:
             return has_applied and not CheckpointThreads(node.pid).running()
 
         wait_for(lambda: all(map(is_idle, self.cluster.nodes)), "a node is still busy")
-
-    def pids(self) -> list[int]:
-        return [node.pid for node in self.cluster.nodes]
-
-    def follower_pid(self) -> int:
-        leader = self.cluster.leader()
-        return next(node.pid for node in self.cluster.nodes if node is not leader)
 
     def has_page_file(self) -> bool:
         return any(Path(node.data_dir, "pages").exists() for node in self.cluster.nodes)
@@ -88,7 +79,7 @@ class PostgresShop:
 
     def __init__(self, stack: ExitStack, bench: Bench, orders: int) -> None:
         self.bench = bench
-        self.cluster = Postgres(stack, bench, delayed=False)
+        self.cluster = Postgres(stack, bench)
         # The rows go through the WAL, which leaves segments to reuse, as on a server that has run
         # for a while. New segments would be filled with zeros during the measurements.
         self.cluster.execute([*POSTGRES_DIALECT.load(orders), "VACUUM ANALYZE"])
@@ -98,8 +89,11 @@ class PostgresShop:
         statements = POSTGRES_DIALECT.statements(work)
         if len(statements) > 1:
             statements = ["BEGIN", *statements, "COMMIT"]
-        script = f"\\set key random(1, {CUSTOMERS})\n" + "".join(f"{it};\n" for it in statements)
-        return self.cluster.pgbench(script, clients, self.bench.seconds)
+
+        # `\gset` ends its statement in place of the semicolon.
+        lines = [it if it.endswith("\\gset") else f"{it};" for it in statements]
+        script = "\n".join([f"\\set key random(1, {CUSTOMERS})", *lines])
+        return self.cluster.pgbench(script, clients)
 
     def settle(self) -> None:
         """Waits until both standbys have applied all commits."""
@@ -115,7 +109,7 @@ class PostgresShop:
             self.cluster.value("CHECKPOINT", port)
 
     def follower_pid(self) -> int:
-        return self.cluster.pids[self.cluster.standby_ports[0]]
+        return self.cluster.pid_by_port[self.cluster.standby_ports[0]]
 
     def wal_bytes(self) -> int:
         return int(self.cluster.value("SELECT pg_current_wal_lsn() - '0/0'"))

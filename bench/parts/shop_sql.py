@@ -32,7 +32,8 @@ class Dialect:
 
     uuid: str
     now: str
-    last_order: str
+    keep_id: str
+    """What the first statement needs at its end, so that the later ones have its id as `:id`."""
 
     @property
     def address(self) -> str:
@@ -59,9 +60,9 @@ class Dialect:
 
         product = f":key % {PRODUCTS} + 1"
         order = f"({self.uuid}, :key, {self.now}, {self.address})"
-        lines = f"({self.last_order}, {product}, 1), ({self.last_order}, {PRODUCTS}, 2)"
+        lines = f"(:id, {product}, 1), (:id, {PRODUCTS}, 2)"
         return [
-            f"INSERT INTO orders (uuid, customer, created, address) VALUES {order}",
+            f"INSERT INTO orders (uuid, customer, created, address) VALUES {order}{self.keep_id}",
             f"INSERT INTO lines (order_id, product, amount) VALUES {lines}",
             f"UPDATE products SET stock = stock - 1 WHERE id = {product}",
             "UPDATE customers SET spent = spent + 100 WHERE id = :key",
@@ -71,12 +72,12 @@ class Dialect:
 SQLITE_DIALECT = Dialect(
     uuid="lower(hex(randomblob(16)))",
     now="unixepoch()",
-    last_order="(SELECT max(id) FROM orders)",
+    keep_id="",
 )
 POSTGRES_DIALECT = Dialect(
     uuid="md5(random()::text)",
     now="extract(epoch FROM now())::bigint",
-    last_order="lastval()",
+    keep_id=r" RETURNING id \gset",
 )
 
 

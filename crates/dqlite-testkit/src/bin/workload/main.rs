@@ -2,19 +2,15 @@
 //!
 //! ```text
 //! workload run insert dqlite://127.0.0.1:9001/app --clients 64 --seconds 2
-//! workload stock
-//! workload echo
 //! workload relay 127.0.0.1:9001 127.0.0.1:9101 --microseconds 1000
 //! ```
 //!
 //! `run` prints one line of JSON: operations per second, the median and the 99th percentile of
-//! their latency, and the number of all operations, including those of the warm-up. The others
-//! print one line when they are ready, and end with their standard input.
+//! their latency, and the number of all operations, including those of the warm-up. `relay`
+//! prints one line when it is ready, and ends with its standard input.
 
 #![expect(clippy::print_stdout, reason = "a program that reports to its caller")]
 
-mod echo;
-mod floor;
 mod http;
 mod relay;
 mod script;
@@ -24,33 +20,27 @@ use std::error::Error;
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::net::{SocketAddr, TcpListener};
-use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::Parser;
-use dqlite_testkit::stock_cluster::{StockCluster, StockOptions};
 use serde_json::{Value, json};
 
 use self::work::{KEYS, Operation, Work};
 
 type Result<T, E = Box<dyn Error + Send + Sync>> = std::result::Result<T, E>;
 
-/// Clients, upstream nodes and a slow network for benchmarks.
+/// Clients and a slow network for benchmarks.
 #[derive(Debug, Parser)]
 enum Command {
     /// Runs clients for some seconds and prints what they achieved.
     Run(Run),
-    /// Runs three upstream nodes and prints their addresses.
-    Stock,
-    /// Answers the requests of `echo` and `echo-transaction`, and prints its address.
-    Echo,
     /// Forwards TCP connections, and delays their data.
     Relay {
-        /// The address to listen on, or the absolute path of a Unix socket.
-        from: String,
+        /// The address to listen on.
+        from: SocketAddr,
         /// The address to forward to.
         to: SocketAddr,
         /// The delay in each direction.
@@ -63,23 +53,19 @@ enum Command {
 struct Run {
     /// What each client does again and again.
     work: Work,
-    /// A URL of dqlite; for SQLite a database file, for `floor` a directory, for the
-    /// echoes an address, and for HTTP `ADDRESS/DATABASE`.
+    /// A URL of dqlite; for SQLite a database file, and for HTTP `ADDRESS/DATABASE`.
     target: String,
     /// The number of clients; each has its own connection and thread.
     #[arg(long, default_value_t = 1)]
     clients: u32,
-    /// The number of databases over which the clients are spread.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
-    databases: u32,
     /// Keys are drawn at random from 1 to this number. By default they go round the first 100,000.
     #[arg(long, value_parser = clap::value_parser!(i64).range(1..))]
     random_keys: Option<i64>,
     /// The time to measure, after a warm-up of a tenth of it.
     #[arg(long, default_value_t = 2.0)]
     seconds: f64,
-    /// A file with one statement in each line, in which `:key` is the key. Several statements run
-    /// between BEGIN and COMMIT.
+    /// A file with one statement in each line. Several statements run between BEGIN and COMMIT.
+    /// `:key` is the key, and `:id` the id of the row that the first statement has inserted.
     #[arg(long)]
     script: Option<PathBuf>,
     /// A file that gets a line for each measured operation: its start in seconds since 1970, and
@@ -105,13 +91,11 @@ struct Tally {
 fn main() -> ExitCode {
     let result = match Command::parse() {
         Command::Run(run) => run.measure().map(|results| println!("{results}")),
-        Command::Stock => host_upstream_nodes(),
-        Command::Echo => host_echo(),
         Command::Relay {
             from,
             to,
             microseconds,
-        } => host_relay(&from, to, Duration::from_micros(microseconds)),
+        } => host_relay(from, to, Duration::from_micros(microseconds)),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,
@@ -124,9 +108,8 @@ fn main() -> ExitCode {
 
 impl Run {
     fn measure(&self) -> Result<Value> {
-        let connect = |client| -> Result<Operation> {
-            let (work, script) = (self.work, self.script.as_deref());
-            let mut operation = work.connect(&self.target, client, self.databases, script)?;
+        let connect = |_| -> Result<Operation> {
+            let mut operation = self.work.connect(&self.target, self.script.as_deref())?;
             // The first one prepares the statements and loads the schema.
             operation(1)?;
             Ok(operation)
@@ -170,8 +153,7 @@ impl Run {
 
 /// Works until `end`, and keeps a sample of each operation that finished after `begin`.
 ///
-/// Upstream refuses a writer while another one writes. That client tries again at once, and its
-/// latency includes the refusals.
+/// A client that has waited in vain for the write lock tries again. Its latency includes the wait.
 fn repeat(mut operation: Operation, client: i64, begin: Instant, end: Instant) -> Result<Tally> {
     let (mut tally, mut key) = (Tally::default(), client * 7919);
     let mut asked = Instant::now();
@@ -207,34 +189,13 @@ fn write_log(path: &Path, samples: &[Sample]) -> Result<()> {
     Ok(file.flush()?)
 }
 
-fn host_upstream_nodes() -> Result<()> {
-    let cluster = StockCluster::start(3, &StockOptions::default())?;
-    let addresses: Vec<_> = cluster.nodes().iter().map(|node| &node.address).collect();
-    announce_and_wait(&json!(addresses))
-}
-
-fn host_echo() -> Result<()> {
-    let listener = TcpListener::bind("127.0.0.1:0")?;
-    let address = listener.local_addr()?;
-    thread::spawn(move || echo::serve(&listener));
-    announce_and_wait(&json!(address.to_string()))
-}
-
-fn host_relay(from: &str, to: SocketAddr, delay: Duration) -> Result<()> {
+fn host_relay(from: SocketAddr, to: SocketAddr, delay: Duration) -> Result<()> {
     // By default a sleep may last 50 µs longer. New threads inherit the setting.
     nix::sys::prctl::set_timerslack(1)?;
-    if from.starts_with('/') {
-        let listener = UnixListener::bind(from)?;
-        thread::spawn(move || relay::serve(listener.incoming(), to, delay));
-    } else {
-        let listener = TcpListener::bind(from)?;
-        thread::spawn(move || relay::serve(listener.incoming(), to, delay));
-    }
-    announce_and_wait(&json!(from))
-}
+    let listener = TcpListener::bind(from)?;
+    thread::spawn(move || relay::serve(&listener, to, delay));
 
-fn announce_and_wait(line: &Value) -> Result<()> {
-    println!("{line}");
+    println!("{from}");
     io::copy(&mut io::stdin(), &mut io::sink())?;
     Ok(())
 }

@@ -1,8 +1,7 @@
 //! Delays connections as a network does, on kernels with and without `netem`.
 
-use std::io::{self, Read as _, Write as _};
-use std::net::{Shutdown, SocketAddr, TcpStream};
-use std::os::fd::OwnedFd;
+use std::io::{Read as _, Write as _};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::mpsc::sync_channel;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -12,14 +11,8 @@ const CHUNK_BYTES: usize = 256 * 1024;
 const MAX_CHUNKS: usize = 256;
 
 /// Forwards each connection to `to`. Its data arrives `delay` later, in both directions.
-pub(crate) fn serve(
-    incoming: impl Iterator<Item = io::Result<impl Into<OwnedFd>>>,
-    to: SocketAddr,
-    delay: Duration,
-) {
-    for near in incoming.flatten() {
-        // The calls for streams also work on a Unix socket, except for those about TCP.
-        let near = TcpStream::from(near.into());
+pub(crate) fn serve(listener: &TcpListener, to: SocketAddr, delay: Duration) {
+    for near in listener.incoming().flatten() {
         // If the server does not listen yet, its peer sees a closed connection and tries again.
         drop(TcpStream::connect(to).and_then(|far| {
             forward(near.try_clone()?, far.try_clone()?, delay);

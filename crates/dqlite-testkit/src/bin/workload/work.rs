@@ -6,15 +6,10 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use dqlite::blocking::{Connection, Queue, Transaction};
-use dqlite::{Batch, Behavior, Config, Row, params};
+use dqlite::{Batch, Config, Row, params};
 use dqlite_proto::{Code, ValueRef};
 
 use crate::Result;
-use crate::echo::{
-    self,
-    Request::{Begin, Commit, Statement},
-};
-use crate::floor::Leader;
 use crate::http;
 use crate::script::Script;
 
@@ -37,8 +32,6 @@ pub(crate) enum Work {
     Insert,
     /// Inserts two related rows between BEGIN and COMMIT.
     Transaction,
-    /// The same, but the first insert takes the write lock.
-    Deferred,
     /// The same, but only the commit takes the write lock.
     Concurrent,
     /// The same, but with row locks.
@@ -49,6 +42,8 @@ pub(crate) enum Work {
     LongBatch,
     /// Runs the statements of `--script`.
     Script,
+    /// The same, but with row locks.
+    ReadCommittedScript,
     /// Takes a job of the queue `bench`, and completes it.
     Job,
     /// Takes a job, and inserts one row in its transaction.
@@ -63,12 +58,6 @@ pub(crate) enum Work {
     Rows,
     /// As `rows`, with SQLite in this process.
     SqliteRows,
-    /// Sends a page to two peers, and syncs it on all three.
-    Floor,
-    /// The round trip of `point`, without SQL.
-    Echo,
-    /// The round trips and the lock of `transaction`, without SQL and replication.
-    EchoTransaction,
     /// As `insert`, over HTTP.
     HttpInsert,
     /// As `batch`, over HTTP.
@@ -81,51 +70,31 @@ pub(crate) enum Work {
 
 impl Work {
     /// Connects one client. Its tables must exist.
-    pub(crate) fn connect(
-        self,
-        target: &str,
-        client: u32,
-        databases: u32,
-        script: Option<&Path>,
-    ) -> Result<Operation> {
-        let open = || -> Result<Connection> {
-            let mut config = Config::parse(target)?;
-            if databases > 1 {
-                config.database = format!("{}-{}", config.database, client % databases);
-            }
-            Ok(Connection::open(&config)?)
-        };
+    pub(crate) fn connect(self, target: &str, script: Option<&Path>) -> Result<Operation> {
+        let open = || -> Result<Connection> { Ok(Connection::open(&Config::parse(target)?)?) };
         let remote = |once: fn(&mut Connection, i64) -> Result<()>| -> Result<Operation> {
             let mut connection = open()?;
             Ok(Box::new(move |key| once(&mut connection, key)))
         };
-        let bare = |requests| -> Result<Operation> {
-            let mut once = echo::connect(target, requests)?;
-            Ok(Box::new(move |_| Ok(once()?)))
-        };
         match self {
-            Self::Echo => bare(&[Statement]),
-            Self::EchoTransaction => bare(&[Begin, Statement, Statement, Commit]),
             Self::HttpInsert => http::insert(target),
             Self::HttpBatch => http::batch(target),
             Self::HttpLongBatch => http::long_batch(target),
             Self::HttpPoint => http::point(target),
             Self::Insert => remote(insert),
             Self::Transaction => remote(|it, key| order(it.transaction()?, key)),
-            Self::Deferred => {
-                remote(|it, key| order(it.transaction_with(Behavior::Deferred)?, key))
-            }
             Self::Concurrent => remote(|it, key| order(it.concurrent_transaction()?, key)),
             Self::ReadCommitted => remote(|it, key| order(it.read_committed_transaction()?, key)),
             Self::Batch => remote(batch),
             Self::LongBatch => remote(long_batch),
-            Self::Script => {
-                let script = Script::read(script.ok_or("the work `script` needs --script")?)?;
+            Self::Script | Self::ReadCommittedScript => {
+                let path = script.ok_or("this work needs --script")?;
+                let script = Script::read(path, matches!(self, Self::ReadCommittedScript))?;
                 let mut connection = open()?;
                 Ok(Box::new(move |key| script.run(&mut connection, key)))
             }
             Self::Job | Self::JobTransaction => {
-                let mut connection = Connection::open(&Config::parse(target)?)?;
+                let mut connection = open()?;
                 let (mut queue, writes) = (connection.queue("bench"), !matches!(self, Self::Job));
                 Ok(Box::new(move |_| job(&mut connection, &mut queue, writes)))
             }
@@ -145,10 +114,6 @@ impl Work {
                 // Like a node, it holds all pages in memory.
                 connection.execute_batch("PRAGMA cache_size = -65536")?;
                 Ok(Box::new(move |_| sqlite_rows(&connection)))
-            }
-            Self::Floor => {
-                let mut leader = Leader::start(Path::new(target))?;
-                Ok(Box::new(move |key| Ok(leader.commit(key)?)))
             }
         }
     }
