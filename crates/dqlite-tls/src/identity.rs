@@ -14,7 +14,8 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{
-    ClientConfig, Error as Tls, InconsistentKeys, RootCertStore, SupportedProtocolVersion, version,
+    ClientConfig, Error as Tls, InconsistentKeys, NamedGroup, RootCertStore,
+    SupportedProtocolVersion, version,
 };
 
 use crate::certificate::Facts;
@@ -327,7 +328,13 @@ impl Own {
 )]
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
-    Arc::clone(PROVIDER.get_or_init(|| Arc::new(rustls::crypto::ring::default_provider())))
+    Arc::clone(PROVIDER.get_or_init(|| {
+        // rustls prefers P-384, for which ring needs several milliseconds in each handshake.
+        let mut provider = rustls::crypto::ring::default_provider();
+        let groups = &mut provider.kx_groups;
+        groups.sort_by_key(|group| group.name() != NamedGroup::X25519);
+        Arc::new(provider)
+    }))
 }
 
 fn certificates(source: &Source) -> Result<Vec<CertificateDer<'static>>, TlsError> {

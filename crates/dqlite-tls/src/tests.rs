@@ -163,6 +163,12 @@ fn shared_self_signed_certificate_is_accepted() {
 }
 
 #[test]
+fn handshakes_prefer_the_fast_key_exchange() {
+    let first = identity::provider().kx_groups[0];
+    assert_eq!(first.name(), rustls::NamedGroup::X25519);
+}
+
+#[test]
 fn incomplete_certificate_change_is_ignored() {
     let fixture = Fixture::new();
     let tls = Tls::for_node(fixture.files(&[HOST]), HOST).unwrap();
