@@ -12,7 +12,6 @@ use dqlite_raft::{Done, Peer, Raft, Stream, plain_stream};
 use dqlite_tls::internal::stream;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::AsyncWriteExt as _;
-use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 
@@ -33,6 +32,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 const NAME_RETRY_DELAY: Duration = Duration::from_millis(200);
 const KEEPALIVE: Duration = Duration::from_secs(3);
 const KEEPALIVE_PROBES: u32 = 3;
+/// A large message excuses missing heartbeats only until a second after it is written. A link of
+/// 2 MB/s needs longer than that for the 4 MB that the system would otherwise take.
+const MAX_UNSENT_BYTES: u32 = 128 << 10;
 /// Older streams are closed, so that their certificates are checked again.
 const MAX_TLS_AGE: Duration = Duration::from_hours(24);
 
@@ -147,7 +149,7 @@ impl Dialer {
             }
         }
         let mut socket = socket?;
-        self.tune(&socket)?;
+        tune(&SockRef::from(&socket), self.election_timeout)?;
         let mut hello = HANDSHAKE.to_le_bytes().to_vec();
         hello.extend(introduction().encode(RequestKind::CONNECT, 0));
         let Some(tls) = self.network.security.tls() else {
@@ -173,16 +175,41 @@ impl Dialer {
         let stream = TlsStream::new(socket.into_std()?, received, tls, End::Sending { until })?;
         Ok(Box::new(stream))
     }
+}
 
-    /// Sends small messages at once, and detects dead peers: unacknowledged data breaks the stream
-    /// after ten election timeouts.
-    fn tune(&self, stream: &TcpStream) -> io::Result<()> {
-        let socket = SockRef::from(stream);
-        socket.set_tcp_nodelay(true)?;
-        socket.set_tcp_user_timeout(Some((self.election_timeout * 10).max(KEEPALIVE)))?;
-        let keepalive = TcpKeepalive::new()
-            .with_time(KEEPALIVE)
-            .with_interval(KEEPALIVE);
-        socket.set_tcp_keepalive(&keepalive.with_retries(KEEPALIVE_PROBES))
+/// Sends small messages at once, and detects dead peers: unacknowledged data breaks the stream
+/// after ten election timeouts.
+fn tune(stream: &SockRef<'_>, election_timeout: Duration) -> io::Result<()> {
+    stream.set_tcp_nodelay(true)?;
+    stream.set_tcp_notsent_lowat(MAX_UNSENT_BYTES)?;
+    stream.set_tcp_user_timeout(Some((election_timeout * 10).max(KEEPALIVE)))?;
+
+    let keepalive = TcpKeepalive::new()
+        .with_time(KEEPALIVE)
+        .with_interval(KEEPALIVE);
+    stream.set_tcp_keepalive(&keepalive.with_retries(KEEPALIVE_PROBES))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+    use std::net::{TcpListener, TcpStream};
+
+    use super::*;
+
+    #[test]
+    fn large_message_is_not_written_long_before_it_is_sent() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        SockRef::from(&listener).set_recv_buffer_size(4096).unwrap();
+        let mut stream = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        SockRef::from(&stream)
+            .set_send_buffer_size(4 << 20)
+            .unwrap();
+        tune(&SockRef::from(&stream), Duration::from_hours(1)).unwrap();
+        stream.set_nonblocking(true).unwrap();
+
+        let written = stream.write(&vec![0; 8 << 20]).unwrap();
+
+        assert!(written < 2 * MAX_UNSENT_BYTES as usize, "{written}");
     }
 }
