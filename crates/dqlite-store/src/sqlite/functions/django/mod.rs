@@ -22,7 +22,7 @@ use rusqlite::types::{Value, ValueRef};
 use rusqlite::{Connection, Error, Result};
 
 use self::calendar::{DAY, Moment, SECOND};
-use super::arguments::{integer, invalid, real, text};
+use super::arguments::{bytes, integer, invalid, real, text};
 use super::{add_deterministic, add_pure};
 
 pub(super) fn add(sqlite: &Connection) -> Result<()> {
@@ -66,11 +66,17 @@ pub(super) fn add(sqlite: &Connection) -> Result<()> {
 }
 
 fn date_time(call: &Context<'_>, index: usize) -> Option<Moment> {
-    Moment::parse(call.get_raw(index).as_str().ok()?)
+    match call.get_raw(index) {
+        ValueRef::Text(text) => Moment::parse(text),
+        _ => None,
+    }
 }
 
 fn time(call: &Context<'_>, index: usize) -> Option<Moment> {
-    Moment::parse_time(call.get_raw(index).as_str().ok()?)
+    match call.get_raw(index) {
+        ValueRef::Text(text) => Moment::parse_time(text),
+        _ => None,
+    }
 }
 
 /// An argument in the time zone that the next one names. The last one is the zone of stored values.
@@ -79,25 +85,26 @@ fn local(call: &Context<'_>, index: usize) -> Result<Option<Moment>> {
         return Ok(None);
     };
 
-    let (wanted, stored) = (text(call, index + 1)?, text(call, index + 2)?);
+    let (wanted, stored) = (bytes(call, index + 1), bytes(call, index + 2));
     if wanted.is_empty() || wanted == stored {
         return Ok(Some(moment));
     }
 
-    let seconds = time_zone::shift(moment.seconds(), &stored, &wanted)?;
-    moved(moment, seconds * SECOND).map(Some)
+    let microseconds = moment.microseconds();
+    let seconds = time_zone::shift(microseconds.div_euclid(SECOND), &stored, &wanted)?;
+    moment_at(microseconds + seconds * SECOND).map(Some)
 }
 
 /// The part of a moment that the first argument names.
 fn part(call: &Context<'_>, moment: Option<Moment>) -> Result<Option<i64>> {
-    let name = text(call, 0)?;
+    let name = bytes(call, 0);
     let part = |moment: Moment| moment.part(&name).ok_or_else(|| unsupported(&name));
     moment.map(part).transpose()
 }
 
 /// The start of the period that the first argument names.
 fn start(call: &Context<'_>, moment: Option<Moment>) -> Result<Option<Moment>> {
-    let name = text(call, 0)?;
+    let name = bytes(call, 0);
     let start = |moment: Moment| moment.start_of(&name).ok_or_else(|| unsupported(&name));
     moment.map(start).transpose()
 }
@@ -141,7 +148,7 @@ fn sum(call: &Context<'_>, when: usize, by: usize, sign: i64) -> Result<Value> {
         let days = by.div_euclid(DAY);
         moved(moment, days.saturating_mul(DAY * sign))?.date_text()
     };
-    Ok(Value::Text(result))
+    Ok(Value::Text(String::from_utf8_lossy(result.bytes()).into()))
 }
 
 #[expect(
@@ -156,8 +163,12 @@ fn duration(call: &Context<'_>, index: usize) -> Result<i64> {
 }
 
 fn moved(moment: Moment, microseconds: i64) -> Result<Moment> {
-    let moved = Moment::new(moment.microseconds().saturating_add(microseconds));
-    moved.ok_or_else(|| invalid("the date would be outside the years 1 to 9999"))
+    moment_at(moment.microseconds().saturating_add(microseconds))
+}
+
+fn moment_at(microseconds: i64) -> Result<Moment> {
+    let moment = Moment::new(microseconds);
+    moment.ok_or_else(|| invalid("the date would be outside the years 1 to 9999"))
 }
 
 fn checked(microseconds: Option<i64>) -> Result<Value> {
@@ -167,6 +178,7 @@ fn checked(microseconds: Option<i64>) -> Result<Value> {
     }
 }
 
-fn unsupported(name: &str) -> Error {
+fn unsupported(name: &[u8]) -> Error {
+    let name = String::from_utf8_lossy(name);
     invalid(format_args!("Unsupported lookup type: '{name}'"))
 }

@@ -1,5 +1,6 @@
 //! Time zones, from the system's database.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{PoisonError, RwLock};
@@ -22,13 +23,52 @@ const CALENDAR_CYCLE_SECONDS: i64 = 146_097 * 24 * 3600;
 /// The seconds to add to a local time of the zone `stored`, to get the local time of `wanted`.
 ///
 /// An offset after the name `wanted` is added first. An empty name `stored` is UTC.
-pub(super) fn shift(local: i64, stored: &str, wanted: &str) -> Result<i64> {
-    let (wanted, added) = split_offset(wanted).unwrap_or((wanted, 0));
-    let from = load(stored)?;
-    let to = load(if wanted.is_empty() { stored } else { wanted })?;
+pub(super) fn shift(local: i64, stored: &[u8], wanted: &[u8]) -> Result<i64> {
+    thread_local! {
+        /// A statement names the same zones for each of its rows.
+        static LAST: RefCell<Option<Conversion>> = const { RefCell::new(None) };
+    }
 
-    let to_utc = added - offset_of_local(&from, local + added)?;
-    Ok(to_utc + offset(&to, local + to_utc)?)
+    LAST.with_borrow_mut(|last| {
+        let conversion = match last {
+            Some(last) if last.stored == stored && last.wanted == wanted => last,
+            _ => last.insert(Conversion::load(stored, wanted)?),
+        };
+        conversion.shift(local)
+    })
+}
+
+/// Two time zones, with the names by which a statement has asked for them.
+struct Conversion {
+    stored: Vec<u8>,
+    wanted: Vec<u8>,
+    from: TimeZone,
+    to: TimeZone,
+    added_seconds: i64,
+}
+
+impl Conversion {
+    fn load(stored: &[u8], wanted: &[u8]) -> Result<Self> {
+        let (from, to) = (
+            String::from_utf8_lossy(stored),
+            String::from_utf8_lossy(wanted),
+        );
+        let (to, added_seconds) = split_offset(&to).unwrap_or((&to, 0));
+
+        Ok(Self {
+            from: load(&from)?,
+            to: load(if to.is_empty() { &from } else { to })?,
+            added_seconds,
+            stored: stored.to_vec(),
+            wanted: wanted.to_vec(),
+        })
+    }
+
+    fn shift(&self, local: i64) -> Result<i64> {
+        let added = self.added_seconds;
+        let to_utc = added - offset_of_local(&self.from, local + added)?;
+        Ok(to_utc + offset(&self.to, local + to_utc)?)
+    }
 }
 
 /// Splits `+HH`, `+HHMM` or `+HH:MM`, or the same with a minus, from a name. As in Django, this
@@ -59,6 +99,10 @@ fn offset(zone: &TimeZone, utc: i64) -> Result<i64> {
 
 /// As in Python, a time that is repeated or skipped has the offset before the change.
 fn offset_of_local(zone: &TimeZone, local: i64) -> Result<i64> {
+    if *zone == TimeZone::UTC {
+        return Ok(0);
+    }
+
     let before = offset(zone, local - MAX_OFFSET_SECONDS)?;
     let after = offset(zone, local + MAX_OFFSET_SECONDS)?;
     offset(zone, local - before.max(after))
