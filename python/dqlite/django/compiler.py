@@ -13,7 +13,7 @@ from django.db.models.expressions import CombinedExpression, RawSQL
 from django.db.models.sql import compiler
 
 from dqlite._frameworks.locking import Lock
-from dqlite.django._sql import arithmetic, decimals, letter_case, locking, numeric
+from dqlite.django._sql import arithmetic, date_functions, decimals, letter_case, locking, numeric
 from dqlite.django._sql.expressions import REPLACEABLE, compiled
 
 __all__ = [
@@ -30,6 +30,9 @@ _LACKING: Final = re.compile(
     re.IGNORECASE,
 )
 """The errors of a node that needs plain SQL in place of a built-in function."""
+
+_OURS: Final = (*REPLACEABLE, CombinedExpression, *letter_case.LOOKUPS)
+"""All other expressions keep Django's SQL."""
 
 
 class SQLCompiler(compiler.SQLCompiler):
@@ -64,14 +67,23 @@ class SQLCompiler(compiler.SQLCompiler):
 
     def compile(self, node: Any) -> Any:
         """Return the SQL of an expression and its parameters."""
-        expression = None
-        if isinstance(node, REPLACEABLE):
-            expression = compiled(node, self, self.connection)
-            expression = expression or arithmetic.compiled(node, self, self.connection)
+        if not isinstance(node, _OURS):
+            return super().compile(node)
+
+        connection = self.connection
+        if isinstance(node, date_functions.EXPRESSIONS):
+            # SQL that is only printed may become a view, so it is treated like that of a schema.
+            is_free = connection.is_for_compiler and not date_functions.may_match_index(node)
+            with connection.ops.using_date_functions(is_free=is_free):
+                return super().compile(node)
+
+        if isinstance(node, letter_case.LOOKUPS):
+            expression = letter_case.compiled(node, self, connection)
         elif isinstance(node, CombinedExpression):
-            expression = arithmetic.compiled(node, self, self.connection)
-        elif isinstance(node, letter_case.LOOKUPS):
-            expression = letter_case.compiled(node, self, self.connection)
+            expression = arithmetic.compiled(node, self, connection)
+        else:
+            expression = compiled(node, self, connection)
+            expression = expression or arithmetic.compiled(node, self, connection)
         return super().compile(node) if expression is None else expression
 
     def _run(self, execute: Callable[[], Any]) -> Any:

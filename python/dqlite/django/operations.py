@@ -5,7 +5,8 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Generator, Iterable
+from contextlib import contextmanager
 from typing import Any, Final, TypeAlias
 
 from django.conf import settings
@@ -37,6 +38,17 @@ class DatabaseOperations(sqlite.DatabaseOperations):
     """SQLite's operations, in plain SQL; a built-in function is preferred to a subquery."""
 
     compiler_module = "dqlite.django.compiler"
+    _is_free_of_schema = False
+    """Whether the date that is being compiled can have other SQL than it would in a schema."""
+
+    @contextmanager
+    def using_date_functions(self, *, is_free: bool) -> Generator[None]:
+        """Return the block in which a date is compiled; see `_sql.date_functions`."""
+        outer, self._is_free_of_schema = self._is_free_of_schema, is_free
+        try:
+            yield
+        finally:
+            self._is_free_of_schema = outer
 
     def for_update_sql(
         self, nowait: bool = False, skip_locked: bool = False, of: Any = (), no_key: bool = False
@@ -46,7 +58,9 @@ class DatabaseOperations(sqlite.DatabaseOperations):
 
     def date_extract_sql(self, lookup_type: str, sql: str, params: Any) -> Any:
         """Return a part of a date."""
-        return _part(temporal.extract, lookup_type, sql, params)
+        if not self._has_date_functions:
+            return _part(temporal.extract, lookup_type, sql, params)
+        return f"django_date_extract({_checked(temporal.extract, lookup_type)}, {sql})", params
 
     def date_trunc_sql(
         self, lookup_type: str, sql: str, params: Any, tzname: str | None = None
@@ -87,7 +101,9 @@ class DatabaseOperations(sqlite.DatabaseOperations):
 
     def time_extract_sql(self, lookup_type: str, sql: str, params: Any) -> Any:
         """Return a part of a time."""
-        return _part(temporal.extract, lookup_type, sql, params)
+        if not self._has_date_functions:
+            return _part(temporal.extract, lookup_type, sql, params)
+        return f"django_time_extract({_checked(temporal.extract, lookup_type)}, {sql})", params
 
     def combine_expression(self, connector: str, sub_expressions: list[str]) -> str:
         """Return the SQL of an arithmetic or bit operation."""
@@ -114,8 +130,11 @@ class DatabaseOperations(sqlite.DatabaseOperations):
 
     def subtract_temporals(self, internal_type: str, lhs: Any, rhs: Any) -> Any:
         """Return the microseconds between two dates or times."""
-        form = temporal.difference(*_ARGUMENTS, of_day=internal_type == "TimeField")
-        return _filled(form, lhs, rhs)
+        of_day = internal_type == "TimeField"
+        if self._has_date_functions:
+            function = "django_time_diff" if of_day else "django_timestamp_diff"
+            return _filled(f"{function}({', '.join(_ARGUMENTS)})", lhs, rhs)
+        return _filled(temporal.difference(*_ARGUMENTS, of_day=of_day), lhs, rhs)
 
     def get_decimalfield_converter(self, expression: Any) -> Any:
         """Return the function that makes a decimal. Django knows the places only of a column."""
@@ -172,15 +191,15 @@ class DatabaseOperations(sqlite.DatabaseOperations):
         zones = self._zones_for_node(tzname)
         if zones is None:
             return _part(form, lookup, self._local(sql, tzname), params)
-
-        _expression(form, lookup)  # only a known name gets into the SQL
-        return f"{_BUILT_IN[form]}('{lookup.lower()}', {sql}, {zones})", params
+        return f"{_BUILT_IN[form]}({_checked(form, lookup)}, {sql}, {zones})", params
 
     def _zones_for_node(self, tzname: str | None) -> str | None:
-        """Return the last arguments of a built-in function, if plain SQL would need a subquery."""
+        """Return the last arguments of a built-in function, or None for plain SQL."""
         stored = self.connection.timezone_name
         if not settings.USE_TZ or tzname is None or tzname == stored:
-            return None
+            return "NULL, NULL" if self._has_date_functions else None
+
+        # Other zones would need a subquery, so schemas have the function, too.
         if all(map(time_zones.is_fixed, (tzname, stored))) or not self._prefers_built_ins:
             return None
         # An index would not match parameters.
@@ -196,9 +215,19 @@ class DatabaseOperations(sqlite.DatabaseOperations):
         features: Any = self.connection.features
         return features.prefers_built_in_functions
 
+    @property
+    def _has_date_functions(self) -> bool:
+        return self._is_free_of_schema and self._prefers_built_ins
+
 
 def _part(form: _Form, lookup: str, sql: str, params: Any) -> Compiled:
     return _filled(_expression(form, lookup), (sql, params))
+
+
+def _checked(form: _Form, lookup: str) -> str:
+    """Return the name of a part or period as a literal. Only a known name gets into the SQL."""
+    _expression(form, lookup)
+    return f"'{lookup.lower()}'"
 
 
 def _expression(form: _Form, lookup: str) -> str:

@@ -16,6 +16,7 @@ import django
 from django.conf import settings
 from django.db import connection, models
 from django.db.models import functions
+from django.test.utils import CaptureQueriesContext
 
 HOST, NAME = sys.argv[1:]
 
@@ -70,6 +71,17 @@ class Stay(models.Model):  # noqa: DJ008 - never shown
         constraints = (models.CheckConstraint(condition=models.Q(start__hour__gt=8), name="late"),)
 
 
+class Visit(models.Model):  # noqa: DJ008 - never shown
+    """Has no function in its schema."""
+
+    start = models.DateTimeField(null=True)
+    day = models.DateField(null=True)
+    time = models.TimeField(null=True)
+
+    class Meta:
+        app_label = "shop"
+
+
 def main() -> None:
     """Fill the table and run all checks."""
     with connection.schema_editor() as editor:
@@ -79,6 +91,7 @@ def main() -> None:
     uuids(began, time.time())
     any_value()
     dates_in_schema()
+    dates_in_queries()
     for is_built_in in (True, False):
         connection.features.prefers_built_in_functions = is_built_in
         for function in OPERATORS:
@@ -131,6 +144,50 @@ def dates_in_schema() -> None:
     length = dt.timedelta(days=2, microseconds=7)
     Stay.objects.create(start=start, end=start + length)
     assert Stay.objects.values_list("booked", "length").get() == (2020, length)
+
+    first_quarter = dt.datetime(2024, 1, 1, tzinfo=dt.timezone.utc)
+    found = Stay.objects.alias(quarter=functions.TruncQuarter("start")).filter(
+        quarter=first_quarter
+    )
+    assert found.count() == 1
+    assert "USING INDEX quarter" in found.explain()
+
+
+def dates_in_queries() -> None:
+    """A query computes dates by the node's functions, with the results of plain SQL."""
+    with connection.schema_editor() as editor:
+        editor.create_model(Visit)
+    first = dt.datetime(2020, 12, 20, 23, 59, 59, tzinfo=dt.timezone.utc)
+    moments = [first + steps * dt.timedelta(hours=71, microseconds=250_000) for steps in range(60)]
+    Visit.objects.bulk_create(Visit(start=it, day=it.date(), time=it.time()) for it in moments)
+    Visit.objects.create()
+
+    of_date, of_time = ["year", "quarter", "month", "week", "day"], ["hour", "minute", "second"]
+    of_week = ["iso_year", "week_day", "iso_week_day"]
+    cases = [functions.TruncDate("start"), functions.TruncTime("start")]
+    for column, periods, parts in (
+        ("start", of_date + of_time, of_week),
+        ("day", of_date, of_week),
+        ("time", of_time, []),
+    ):
+        cases += [functions.Trunc(column, period) for period in periods]
+        cases += [functions.Extract(column, part) for part in periods + parts]
+    cases += [functions.Trunc("start", "week", models.DateField())]
+    cases += [functions.Trunc("start", "minute", models.TimeField())]
+    for column, value in ("start", first), ("day", first.date()), ("time", dt.time(12, 0, 0, 7)):
+        cases.append(models.F(column) - models.Value(value))
+
+    for case in cases:
+        query = Visit.objects.order_by("id").values_list(case, flat=True)
+        with CaptureQueriesContext(connection) as sent:
+            computed = list(query.all())
+        has_function = "django_" in sent[0]["sql"]
+        assert has_function == connection.features.has_built_in_functions, case
+        assert "django_" not in str(query.query)
+
+        connection.features.prefers_built_in_functions = False
+        assert computed == list(query.all()), case
+        del connection.features.prefers_built_in_functions
 
 
 if __name__ == "__main__":
