@@ -15,7 +15,7 @@ READ_COMMITTED: Final = "READ COMMITTED"
 BUSY_TIMEOUT_S: Final = 25.0
 """The default wait for the write lock, where nothing retries after a timeout.
 
-A holder whose machine is lost keeps the lock for 12 s, and gunicorn ends a request after 30 s.
+A holder whose machine is lost keeps writers waiting for 4 s. gunicorn ends a request after 30 s.
 """
 
 ROW_TIMEOUT_S: Final = 600.0
