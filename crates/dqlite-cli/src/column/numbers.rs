@@ -36,8 +36,19 @@ pub(crate) enum Notation {
     Doubtful,
 }
 
-/// Reads a number. Returns `None` if it is none, or if digits would be lost.
-pub(crate) fn read(text: &str, decimal: Decimal) -> Option<(Number, Notation)> {
+/// The number that a text is; `None` if it is none, or if digits would be lost.
+pub(crate) type Read = Option<(Number, Notation)>;
+
+/// Reads a number with a decimal point, and with a decimal comma.
+pub(crate) fn read_both(text: &str) -> (Read, Read) {
+    match read(text, Decimal::Point) {
+        whole @ Some((Number::Integer(_), Notation::Plain)) => (whole, whole),
+        point => (point, read(text, Decimal::Comma)),
+    }
+}
+
+/// Reads a number.
+pub(crate) fn read(text: &str, decimal: Decimal) -> Read {
     match read_simple(text, decimal) {
         Some(number) => Some((number, Notation::Plain)),
         None => read_any(text, decimal),
@@ -79,7 +90,7 @@ fn read_simple(text: &str, decimal: Decimal) -> Option<Number> {
     text.parse().ok().map(Number::Real)
 }
 
-fn read_any(text: &str, decimal: Decimal) -> Option<(Number, Notation)> {
+fn read_any(text: &str, decimal: Decimal) -> Read {
     let (sign, group) = match decimal {
         Decimal::Point => ('.', ','),
         Decimal::Comma => (',', '.'),

@@ -1,5 +1,6 @@
 //! A database as SQL text that loads into SQLite and into dqlite.
 
+use core::fmt::NumBuffer;
 use std::borrow::Cow;
 use std::io::{self, Write};
 
@@ -92,22 +93,29 @@ fn write_rows(source: &mut impl Reader, table: &Table, out: &mut dyn Write) -> R
     // A text arrives as a blob, because the protocol and `quote` end it at a NUL.
     let value = |name: &String| match table.marker_of(name) {
         Some(marker) => format!("'{marker}(' || quote({name}) || ')'"),
-        None => format!("iif(typeof({name}) = 'text', CAST({name} AS BLOB), quote({name}))"),
+        None => format!(
+            "CASE typeof({name}) WHEN 'text' THEN CAST({name} AS BLOB) WHEN 'integer' THEN {name} \
+             ELSE quote({name}) END"
+        ),
     };
     let select = table.select_as(columns.iter().map(value));
     let encoding = source.texts(stored_text::ENCODING)?.concat();
+
+    let start = format!("INSERT INTO {target} VALUES(");
     source.each_row(&select, &mut |row| {
-        write!(out, "INSERT INTO {target} VALUES(")?;
         for (at, value) in row.iter().enumerate() {
-            out.write_all(if at == 0 { b"" } else { b"," })?;
+            out.write_all(if at == 0 { start.as_bytes() } else { b"," })?;
             match value {
                 ValueRef::Blob(text) => {
                     out.write_all(&text_literal(&stored_text::to_utf8(text, &encoding)))?;
                 }
+                ValueRef::Integer(number) => {
+                    out.write_all(number.format_into(&mut NumBuffer::new()).as_bytes())?;
+                }
                 quoted => out.write_all(quoted.as_bytes()?)?,
             }
         }
-        Ok(writeln!(out, ");")?)
+        Ok(out.write_all(b");\n")?)
     })
 }
 

@@ -16,6 +16,8 @@ use super::{Format, Record};
 /// otherwise. Other readers of JSON skip it as white space.
 pub(crate) const MARK: char = '\t';
 
+const USUAL_OBJECT_BYTES: usize = 256;
+
 /// Writes one array of objects.
 #[derive(Default)]
 pub(super) struct Array {
@@ -44,7 +46,8 @@ impl Format for Lines {
 }
 
 pub(crate) fn object(record: &Record<'_>) -> String {
-    let mut text = String::from("{");
+    let mut text = String::with_capacity(USUAL_OBJECT_BYTES);
+    text.push('{');
     let mut counts: HashMap<&str, usize> = HashMap::new();
     for (at, (name, value)) in record.names.iter().zip(&record.values).enumerate() {
         if at > 0 {
@@ -59,9 +62,9 @@ pub(crate) fn object(record: &Record<'_>) -> String {
             *count
         };
         if occurrence > 1 {
-            text.push_str(&string(&format!("{name}:{occurrence}")));
+            push_string(&format!("{name}:{occurrence}"), &mut text);
         } else {
-            text.push_str(&string(name));
+            push_string(name, &mut text);
         }
         text.push(':');
         push_value(*value, &mut text);
@@ -86,12 +89,17 @@ fn push_value(value: ValueRef<'_>, text: &mut String) {
         }
         ValueRef::Float(number) => write!(text, "{}", real(number)),
         ValueRef::Text(bytes) | ValueRef::Iso8601(bytes) => {
-            write!(text, "{}", string(&String::from_utf8_lossy(bytes)))
+            return push_string(&String::from_utf8_lossy(bytes), text);
         }
         ValueRef::Blob(bytes) => write!(text, "\"{}\"", STANDARD.encode(bytes)),
     };
 }
 
-fn string(text: &str) -> String {
-    serde_json::Value::from(text).to_string()
+fn push_string(value: &str, text: &mut String) {
+    let needs_escape = |byte| matches!(byte, ..b' ' | b'"' | b'\\');
+    if value.bytes().any(needs_escape) {
+        text.push_str(&serde_json::Value::from(value).to_string());
+    } else {
+        text.extend(["\"", value, "\""]);
+    }
 }

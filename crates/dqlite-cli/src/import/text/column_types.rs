@@ -52,10 +52,10 @@ struct Reading {
 }
 
 impl Reading {
-    fn see(&mut self, line: i64, text: &str, decimal: Decimal) -> bool {
-        let Some((number, notation)) = numbers::read(text, decimal) else {
-            self.misfit.see(line, text);
-            return false;
+    /// Takes note of a text, and of the number that it is with this sign.
+    fn see(&mut self, line: i64, text: &str, read: numbers::Read) {
+        let Some((number, notation)) = read else {
+            return self.misfit.see(line, text);
         };
         match notation {
             Notation::Doubtful => self.doubtful.see(line, text),
@@ -69,7 +69,6 @@ impl Reading {
             }
             Number::Real(_) => self.reals += u64::from(notation != Notation::Doubtful),
         }
-        true
     }
 
     /// Doubtful values are numbers only among floats.
@@ -94,7 +93,7 @@ pub(super) struct TypeGuess {
     no_blob: Example,
     /// The first field of digits that is no number, such as 007.
     code: Example,
-    bare_numbers: usize,
+    has_bare_number: bool,
     numbers: usize,
     texts: usize,
 }
@@ -160,8 +159,10 @@ impl TypeGuess {
         if is_settled && self.affinity.is_none() && self.numbers + self.texts >= EXAMINED_TEXTS {
             return;
         }
-        let is_number = self.point.see(line, text, Decimal::Point);
-        if is_number | self.comma.see(line, text, Decimal::Comma) {
+        let (point, comma) = numbers::read_both(text);
+        self.point.see(line, text, point);
+        self.comma.see(line, text, comma);
+        if point.is_some() || comma.is_some() {
             self.numbers += 1;
             if text.contains(['.', ',']) {
                 self.with_sign.see(line, text);
@@ -170,7 +171,7 @@ impl TypeGuess {
             self.texts += 1;
         }
         match cell {
-            Cell::Bare(_) if is_number => self.bare_numbers += 1,
+            Cell::Bare(_) if point.is_some() => self.has_bare_number = true,
             Cell::Bare(_) if text.bytes().all(|byte| byte.is_ascii_digit()) => {
                 self.code.see(line, text);
             }
@@ -187,7 +188,9 @@ impl TypeGuess {
         }
 
         // A bare 1 in a `BOOLEAN` column, too, shows that the quotes of other columns mark text.
-        self.bare_numbers += usize::from(matches!(cell, Cell::Bare(_)) && is_plain_number(text));
+        if !self.has_bare_number && matches!(cell, Cell::Bare(_)) {
+            self.has_bare_number = is_plain_number(text);
+        }
 
         let is_field = matches!(cell, Cell::Bare(_) | Cell::Quoted(_) | Cell::Escaped(_));
         if !column_type.kind.is_number() || !is_field {
@@ -196,12 +199,12 @@ impl TypeGuess {
 
         // A value such as `n/a` is refused later, and must not hide the sign of the others.
         let text = numbers::unpadded(text);
-        let is_number = |decimal| numbers::read(&text, decimal).is_some();
-        if !is_number(Decimal::Point) && !is_number(Decimal::Comma) {
+        let (point, comma) = numbers::read_both(&text);
+        if point.is_none() && comma.is_none() {
             return;
         }
-        self.point.see(line, &text, Decimal::Point);
-        self.comma.see(line, &text, Decimal::Comma);
+        self.point.see(line, &text, point);
+        self.comma.see(line, &text, comma);
         if text.contains(['.', ',']) {
             self.with_sign.see(line, &text);
         }
@@ -222,7 +225,7 @@ impl TypeGuess {
             .filter_map(|guess| guess.shown_decimal(separator));
         let first = shown.next();
         let decimal = decimal.or(first.filter(|first| shown.all(|other| other == *first)));
-        let quotes_mark_text = guesses.iter().any(|guess| guess.bare_numbers > 0);
+        let quotes_mark_text = guesses.iter().any(|guess| guess.has_bare_number);
         let column = |guess: &Self| {
             let column = match (guess.column_type, guess.declared()) {
                 (Some(column_type), _) => {
@@ -289,7 +292,7 @@ impl TypeGuess {
     }
 
     fn of_fields(&self, decimal: Option<Decimal>, quotes_mark_text: bool) -> Column {
-        let is_marked = quotes_mark_text && self.bare_numbers == 0 && self.quoted_number.exists();
+        let is_marked = quotes_mark_text && !self.has_bare_number && self.quoted_number.exists();
         let Some(decimal) = decimal.filter(|_| !is_marked) else {
             if self.affinity.is_some() && !self.code.exists() {
                 return self.column("", Rule::Mixed, None);

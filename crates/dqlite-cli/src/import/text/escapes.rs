@@ -116,8 +116,8 @@ fn skip_past_backslash(text: &mut impl BufRead, before: &mut [u8; 3]) -> io::Res
 /// Replaces the escapes of a file with these backslashes. Other backslashes stay.
 pub(super) fn unescape(text: &str, backslashes: Backslashes) -> Cow<'_, str> {
     let escapes = match backslashes {
-        _ if !text.contains('\\') => return text.into(),
         Backslashes::Literal | Backslashes::Paths => return text.into(),
+        _ if !text.contains('\\') => return text.into(),
         Backslashes::Escapes => &ESCAPES[..3],
         Backslashes::Postgresql => &ESCAPES[..],
     };

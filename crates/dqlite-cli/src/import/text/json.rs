@@ -24,8 +24,29 @@ use crate::format::JSON_MARK;
 pub(super) struct JsonFile<'a> {
     input: &'a Input,
     encoding: &'static Encoding,
+    keys: Keys,
+}
+
+/// The different keys of a file, in its order.
+#[derive(Default)]
+struct Keys {
     names: Vec<String>,
     positions: HashMap<String, usize>,
+}
+
+impl Keys {
+    /// Finds the key that an object has at this place. Most objects have the order of the file.
+    fn position(&self, place: usize, name: &str) -> Option<usize> {
+        if self.names.get(place).is_some_and(|usual| usual == name) {
+            return Some(place);
+        }
+        self.positions.get(name).copied()
+    }
+
+    fn add(&mut self, name: String) {
+        self.positions.insert(name.clone(), self.names.len());
+        self.names.push(name);
+    }
 }
 
 impl<'a> JsonFile<'a> {
@@ -37,22 +58,21 @@ impl<'a> JsonFile<'a> {
         progress: &mut Progress,
     ) -> Result<Self> {
         let encoding = decode::encoding_of(input, options.encoding.as_deref()).context(input)?;
-        let (mut names, mut positions) = (Vec::new(), HashMap::new());
+        let mut keys = Keys::default();
         progress.begin("reading", Unit::Bytes, input.bytes);
         let (mut infinite_texts, mut keys_bytes) = (0, 0);
         let nans = each_object(input, encoding, progress, &mut |line, object| {
-            for (name, value) in object.pairs {
+            for (place, (name, value)) in object.pairs.into_iter().enumerate() {
                 if matches!(value.get(), "1e999" | "-1e999")
                     && let Some(column) = TargetColumn::find(existing, &name)
                     && column.affinity == Affinity::Text
                 {
                     infinite_texts += 1;
                 }
-                if !positions.contains_key(name.as_ref()) {
+                if keys.position(place, &name).is_none() {
                     keys_bytes += name.len();
-                    check_keys(line, names.len() + 1, keys_bytes)?;
-                    positions.insert(name.to_string(), names.len());
-                    names.push(name.into_owned());
+                    check_keys(line, keys.names.len() + 1, keys_bytes)?;
+                    keys.add(name.into_owned());
                 }
             }
             Ok(())
@@ -70,26 +90,26 @@ impl<'a> JsonFile<'a> {
             ));
         }
 
-        if names.is_empty() {
+        if keys.names.is_empty() {
             // The export of an empty table has no names.
-            let stored = existing.iter().filter(|column| !column.is_generated);
-            names.extend(stored.map(|column| column.name.clone()));
+            for column in existing.iter().filter(|column| !column.is_generated) {
+                keys.add(column.name.clone());
+            }
         }
-        if names.is_empty() {
+        if keys.names.is_empty() {
             return Err(Failure::damaged(format!("{input}: the file has no rows")));
         }
         Ok(Self {
             input,
             encoding,
-            names,
-            positions,
+            keys,
         })
     }
 }
 
 impl RowFile for JsonFile<'_> {
     fn header(&self) -> &[String] {
-        &self.names
+        &self.keys.names
     }
 
     fn separator(&self) -> Option<char> {
@@ -103,9 +123,9 @@ impl RowFile for JsonFile<'_> {
             let texts = texts
                 .collect::<Result<Vec<_>, _>>()
                 .map_err(|error| wrong(line, error))?;
-            let mut cells = vec![Cell::Null; self.names.len()];
-            for ((name, value), text) in object.pairs.iter().zip(&texts) {
-                let place = self.positions.get(name.as_ref()).map(|at| &mut cells[*at]);
+            let mut cells = vec![Cell::Null; self.keys.names.len()];
+            for (at, ((name, value), text)) in object.pairs.iter().zip(&texts).enumerate() {
+                let place = self.keys.position(at, name).map(|at| &mut cells[at]);
                 let Some(place @ Cell::Null) = place else {
                     return Err(wrong(line, format_args!("the key {name:?} appears twice")));
                 };
@@ -200,12 +220,24 @@ struct Nesting {
 }
 
 impl Nesting {
-    /// The number of bytes at the start of a text that only continue the present string.
-    fn ordinary_bytes(&self, text: &str) -> usize {
-        if !self.is_in_string || self.is_escaped {
-            return 0;
+    /// Follows the present object up to its last bracket or a line break, but not beyond the text.
+    /// Returns the number of these bytes.
+    fn take_inner(&mut self, text: &[u8]) -> usize {
+        let mut rest = text;
+        while self.depth > 0 {
+            if self.is_in_string && !self.is_escaped {
+                rest = &rest[memchr3(b'"', b'\\', b'\n', rest).unwrap_or(rest.len())..];
+            }
+            match rest {
+                [] | [b'\n', ..] => break,
+                [b'}' | b']', ..] if self.depth == 1 && !self.is_in_string => break,
+                [byte, after @ ..] => {
+                    self.take(char::from(*byte));
+                    rest = after;
+                }
+            }
         }
-        memchr3(b'"', b'\\', b'\n', text.as_bytes()).unwrap_or(text.len())
+        text.len() - rest.len()
     }
 
     fn take(&mut self, char: char) {
@@ -243,8 +275,8 @@ fn each_object(
     let (mut line, mut first, mut is_in_array) = (1, 1, false);
     let read = TextReader::open(input, encoding)?.each_piece(progress, |mut text| {
         loop {
-            let (ordinary, rest) = text.split_at(nesting.ordinary_bytes(text));
-            append(&mut object, ordinary, first, limit)?;
+            let (inner, rest) = text.split_at(nesting.take_inner(text.as_bytes()));
+            append(&mut object, inner, first, limit)?;
 
             let mut chars = rest.chars();
             let Some(char) = chars.next() else {

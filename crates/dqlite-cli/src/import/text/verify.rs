@@ -3,6 +3,8 @@
 //! The comparison does not use the parser of numbers. It only asks whether each stored value says
 //! what the file says.
 
+use core::fmt::NumBuffer;
+
 use rusqlite::types::ValueRef;
 
 use super::column_types::Column;
@@ -73,7 +75,7 @@ fn is_same(cell: Cell<'_>, stored: ValueRef<'_>) -> bool {
         ValueRef::Null => false,
         ValueRef::Text(stored) => stored == text.as_bytes(),
         ValueRef::Blob(stored) => cell.blob().is_some_and(|bytes| bytes == stored),
-        ValueRef::Integer(number) => says(text, &number.to_string()),
+        ValueRef::Integer(number) => says(text, number.format_into(&mut NumBuffer::new())),
         ValueRef::Real(number) if number.is_infinite() => text
             .trim()
             .parse()
