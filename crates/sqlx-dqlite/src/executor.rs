@@ -89,7 +89,8 @@ impl DqliteConnection {
                     }
                 }
                 drop(reading);
-                if statement.returning && statement.kind.sets_last_insert_id() {
+                let inserts = statement.returning && statement.kind.sets_last_insert_id();
+                if inserts && answer.last_row_id.is_none() {
                     answer.last_row_id = self.ask_last_row_id().await;
                 }
                 log.increase_rows_affected(answer.rows_affected);
@@ -102,7 +103,7 @@ impl DqliteConnection {
         })
     }
 
-    /// A reply with rows has no rowid. The insert has succeeded, so a failure here is no error.
+    /// Upstream reports no rowid with rows. The insert has succeeded, so a failure is no error.
     async fn ask_last_row_id(&mut self) -> Option<i64> {
         let connection = self.session.connection();
         let row = Box::pin(connection.query_one("SELECT last_insert_rowid()", ())).await;

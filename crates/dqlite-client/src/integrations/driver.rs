@@ -71,7 +71,7 @@ impl Session {
         let result = Box::pin(core.run(plan)).await?;
         Ok(Answer {
             rows_affected: result.done.rows_affected,
-            last_row_id: result.last_row_id,
+            last_row_id: result.last_row_id.or(core.reported_row_id()),
             rows: result.rows.into_iter(),
             rest: None,
         })

@@ -317,6 +317,12 @@ impl<D: Driver> ConnectionCore<D> {
         self.send(plan, deadline).await.map(drop)
     }
 
+    /// The `last_insert_rowid()` that the server has reported with its last reply, if it does that.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn reported_row_id(&self) -> Option<i64> {
+        self.driver.session().reported_counters()?.last_insert_id
+    }
+
     fn follow_row_id(&mut self, plan: &Plan<'_>, mut reply: StatementResult) -> StatementResult {
         let is_same = self.last_row_id.is_none() || self.last_row_id == reply.last_row_id;
         if is_same && plan.is_upsert() {
