@@ -227,7 +227,7 @@ impl Identity {
         };
         let witness = self.client_verifier(certificate);
         let seen = Arc::clone(&witness.seen);
-        let mut config = rustls::ServerConfig::builder_with_provider(provider())
+        let mut config = rustls::ServerConfig::builder_with_provider(server_provider())
             .with_protocol_versions(self.versions)
             .map_err(|error| TlsError::of(&error, None))?
             .with_client_cert_verifier(Arc::new(witness))
@@ -329,12 +329,22 @@ impl Own {
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
     Arc::clone(PROVIDER.get_or_init(|| {
-        // rustls prefers P-384, for which ring needs several milliseconds in each handshake.
+        // A client sends a key only for its first group; see `server_provider`.
         let mut provider = rustls::crypto::ring::default_provider();
         let groups = &mut provider.kx_groups;
         groups.sort_by_key(|group| group.name() != NamedGroup::X25519);
         Arc::new(provider)
     }))
+}
+
+/// The provider without P-384, for which ring needs milliseconds at both ends. A server of rustls
+/// chooses that group whenever a client knows it. Each client knows P-256, too.
+#[cfg(feature = "tokio")]
+fn server_provider() -> Arc<CryptoProvider> {
+    let mut provider = CryptoProvider::clone(&provider());
+    let groups = &mut provider.kx_groups;
+    groups.retain(|group| group.name() != NamedGroup::secp384r1);
+    Arc::new(provider)
 }
 
 fn certificates(source: &Source) -> Result<Vec<CertificateDer<'static>>, TlsError> {

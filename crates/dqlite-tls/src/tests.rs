@@ -123,6 +123,31 @@ fn self_signed(name: &str) -> (Source, Source) {
 }
 
 #[cfg(feature = "tokio")]
+type Shaken = Result<stream::Stream, TlsError>;
+
+/// Returns the ends of the client and of the server.
+#[cfg(feature = "tokio")]
+fn handshake(client: &Tls, server: &Tls) -> (Shaken, Shaken) {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
+    runtime.block_on(async {
+        let listener = tokio::net::TcpListener::bind((HOST, 0)).await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let dial = async {
+            let socket = tokio::net::TcpStream::connect(address).await.unwrap();
+            stream::connect(&client.identity(), HOST, socket).await
+        };
+        let answer = async {
+            let (socket, _) = listener.accept().await.unwrap();
+            stream::accept(&server.identity(), socket, Duration::from_secs(20)).await
+        };
+        tokio::join!(dial, answer)
+    })
+}
+
+#[cfg(feature = "tokio")]
 #[test]
 fn shared_self_signed_certificate_is_accepted() {
     let (cert, key) = self_signed("my-cluster");
@@ -131,41 +156,32 @@ fn shared_self_signed_certificate_is_accepted() {
     let client = Tls::load(Files::new(cert).with_server_name("my-cluster")).unwrap();
     let (other, other_key) = self_signed("other");
     let stranger = Tls::load(Files::new(other.clone()).with_identity(other, other_key)).unwrap();
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
-    let handshake = |client: &Tls| {
-        runtime.block_on(async {
-            let listener = tokio::net::TcpListener::bind((HOST, 0)).await.unwrap();
-            let address = listener.local_addr().unwrap();
-            let dial = async {
-                let socket = tokio::net::TcpStream::connect(address).await.unwrap();
-                stream::connect(&client.identity(), HOST, socket).await
-            };
-            let answer = async {
-                let (socket, _) = listener.accept().await.unwrap();
-                stream::accept(&tls.identity(), socket, Duration::from_secs(20)).await
-            };
-            tokio::join!(dial, answer)
-        })
-    };
-    let (dialled, accepted) = handshake(&tls);
+    let (dialled, accepted) = handshake(&tls, &tls);
     assert!(
         dialled.is_ok() && accepted.is_ok(),
         "{dialled:?} {accepted:?}"
     );
-    let (dialled, accepted) = handshake(&client);
+    let (dialled, accepted) = handshake(&client, &tls);
     assert!(dialled.is_ok(), "{dialled:?}");
     assert!(accepted.is_err(), "a server requires a client certificate");
-    let (dialled, _) = handshake(&stranger);
+    let (dialled, _) = handshake(&stranger, &tls);
     assert!(dialled.is_err(), "another certificate is not trusted");
 }
 
+#[cfg(feature = "tokio")]
 #[test]
-fn handshakes_prefer_the_fast_key_exchange() {
-    let first = identity::provider().kx_groups[0];
-    assert_eq!(first.name(), rustls::NamedGroup::X25519);
+fn handshake_takes_the_fast_key_exchange_at_its_first_try() {
+    let fixture = Fixture::new();
+    let tls = Tls::for_node(fixture.files(&[HOST]), HOST).unwrap();
+
+    let (_, _, connection) = handshake(&tls, &tls).0.unwrap().into_parts();
+
+    let group = connection.negotiated_key_exchange_group().unwrap();
+    assert_eq!(group.name(), rustls::NamedGroup::X25519);
+    assert_eq!(
+        connection.handshake_kind(),
+        Some(rustls::HandshakeKind::Full)
+    );
 }
 
 #[test]
