@@ -25,7 +25,7 @@ __all__ = [
 ]
 
 _LACKING: Final = re.compile(
-    r"no such function: (django_\w+|[lr]pad|repeat|reverse|bitxor|bit_(and|or|xor))\b"
+    r"(no such|unknown) function: (django_\w+|[lr]pad|repeat|reverse|bitxor|bit_(and|or|xor))\b"
     r"|no such time zone",
     re.IGNORECASE,
 )

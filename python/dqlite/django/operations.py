@@ -32,6 +32,7 @@ _BUILT_IN: Final[dict[_Form, str]] = {
 
 _ARGUMENTS: Final = ("\0a", "\0b")
 """Stand for arguments in an expression. SQL cannot contain NUL."""
+_VALUE: Final = _ARGUMENTS[0]
 
 
 class DatabaseOperations(sqlite.DatabaseOperations):
@@ -58,9 +59,7 @@ class DatabaseOperations(sqlite.DatabaseOperations):
 
     def date_extract_sql(self, lookup_type: str, sql: str, params: Any) -> Any:
         """Return a part of a date."""
-        if not self._has_date_functions:
-            return _part(temporal.extract, lookup_type, sql, params)
-        return f"django_date_extract({_checked(temporal.extract, lookup_type)}, {sql})", params
+        return self._part("django_date_extract", lookup_type, (sql, params))
 
     def date_trunc_sql(
         self, lookup_type: str, sql: str, params: Any, tzname: str | None = None
@@ -78,14 +77,19 @@ class DatabaseOperations(sqlite.DatabaseOperations):
         """Return the date."""
         if zones := self._zones_for_node(tzname):
             return f"django_datetime_cast_date({sql}, {zones})", params
-        return f"date({self._local(sql, tzname)})", params
+
+        plain = f"date({self._local(_VALUE, tzname)})"
+        call = f"django_datetime_cast_date({_VALUE}, NULL, NULL)"
+        return _filled(self._faster(call, plain, tzname), (sql, params))
 
     def datetime_cast_time_sql(self, sql: str, params: Any, tzname: str | None) -> Any:
         """Return the time of day with its fraction."""
         if zones := self._zones_for_node(tzname):
             return f"django_datetime_cast_time({sql}, {zones})", params
-        stored = _ARGUMENTS[0]
-        return _filled(temporal.local_time(self._local(stored, tzname), stored), (sql, params))
+
+        plain = temporal.local_time(self._local(_VALUE, tzname), _VALUE)
+        call = f"django_datetime_cast_time({_VALUE}, NULL, NULL)"
+        return _filled(self._faster(call, plain, tzname), (sql, params))
 
     def datetime_extract_sql(
         self, lookup_type: str, sql: str, params: Any, tzname: str | None
@@ -101,9 +105,7 @@ class DatabaseOperations(sqlite.DatabaseOperations):
 
     def time_extract_sql(self, lookup_type: str, sql: str, params: Any) -> Any:
         """Return a part of a time."""
-        if not self._has_date_functions:
-            return _part(temporal.extract, lookup_type, sql, params)
-        return f"django_time_extract({_checked(temporal.extract, lookup_type)}, {sql})", params
+        return self._part("django_time_extract", lookup_type, (sql, params))
 
     def combine_expression(self, connector: str, sub_expressions: list[str]) -> str:
         """Return the SQL of an arithmetic or bit operation."""
@@ -131,10 +133,10 @@ class DatabaseOperations(sqlite.DatabaseOperations):
     def subtract_temporals(self, internal_type: str, lhs: Any, rhs: Any) -> Any:
         """Return the microseconds between two dates or times."""
         of_day = internal_type == "TimeField"
-        if self._has_date_functions:
-            function = "django_time_diff" if of_day else "django_timestamp_diff"
-            return _filled(f"{function}({', '.join(_ARGUMENTS)})", lhs, rhs)
-        return _filled(temporal.difference(*_ARGUMENTS, of_day=of_day), lhs, rhs)
+        function = "django_time_diff" if of_day else "django_timestamp_diff"
+
+        plain = temporal.difference(*_ARGUMENTS, of_day=of_day)
+        return _filled(self._faster(f"{function}({', '.join(_ARGUMENTS)})", plain), lhs, rhs)
 
     def get_decimalfield_converter(self, expression: Any) -> Any:
         """Return the function that makes a decimal. Django knows the places only of a column."""
@@ -187,19 +189,41 @@ class DatabaseOperations(sqlite.DatabaseOperations):
         self, form: _Form, lookup: str, value: Compiled, tzname: str | None
     ) -> Compiled:
         """Return a part or a period of a stored date and time, in a time zone."""
-        sql, params = value
-        zones = self._zones_for_node(tzname)
-        if zones is None:
-            return _part(form, lookup, self._local(sql, tzname), params)
-        return f"{_BUILT_IN[form]}({_checked(form, lookup)}, {sql}, {zones})", params
+        plain = _expression(form, lookup)  # only a known name gets into the SQL
+        start = f"{_BUILT_IN[form]}('{lookup.lower()}', {_VALUE}"
+        if zones := self._zones_for_node(tzname):
+            return _filled(f"{start}, {zones})", value)
+
+        plain = plain.replace(_VALUE, self._local(_VALUE, tzname))
+        sql = self._faster(f"{start}, NULL, NULL)", plain, tzname, is_part=form is temporal.extract)
+        return _filled(sql, value)
+
+    def _part(self, function: str, lookup: str, value: Compiled) -> Compiled:
+        """Return a part of a date or of a time. `function` is the node's for that type."""
+        plain = _expression(temporal.extract, lookup)
+        call = f"{function}('{lookup.lower()}', {_VALUE})"
+        return _filled(self._faster(call, plain, is_part=True), value)
+
+    def _faster(
+        self, call: str, plain: str, tzname: str | None = None, *, is_part: bool = False
+    ) -> str:
+        """Put the call of a built-in function before plain SQL with its result, if that is safe."""
+        if not self._is_free_of_schema or self._converts_to(tzname) or not self._prefers_built_ins:
+            return plain
+
+        # Only plain SQL reads what another program may have stored, as `12:00:00 +00:00`.
+        either = f"coalesce({call}, {plain})"
+        # SQLite compares a number with the text "3" only if the number has numeric affinity.
+        return f"CAST({either} AS INTEGER)" if is_part else either
+
+    def _converts_to(self, tzname: str | None) -> bool:
+        return settings.USE_TZ and tzname not in {None, self.connection.timezone_name}
 
     def _zones_for_node(self, tzname: str | None) -> str | None:
-        """Return the last arguments of a built-in function, or None for plain SQL."""
+        """Return the last arguments of a built-in function, if plain SQL would need a subquery."""
         stored = self.connection.timezone_name
-        if not settings.USE_TZ or tzname is None or tzname == stored:
-            return "NULL, NULL" if self._has_date_functions else None
-
-        # Other zones would need a subquery, so schemas have the function, too.
+        if tzname is None or not self._converts_to(tzname):
+            return None
         if all(map(time_zones.is_fixed, (tzname, stored))) or not self._prefers_built_ins:
             return None
         # An index would not match parameters.
@@ -215,24 +239,10 @@ class DatabaseOperations(sqlite.DatabaseOperations):
         features: Any = self.connection.features
         return features.prefers_built_in_functions
 
-    @property
-    def _has_date_functions(self) -> bool:
-        return self._is_free_of_schema and self._prefers_built_ins
-
-
-def _part(form: _Form, lookup: str, sql: str, params: Any) -> Compiled:
-    return _filled(_expression(form, lookup), (sql, params))
-
-
-def _checked(form: _Form, lookup: str) -> str:
-    """Return the name of a part or period as a literal. Only a known name gets into the SQL."""
-    _expression(form, lookup)
-    return f"'{lookup.lower()}'"
-
 
 def _expression(form: _Form, lookup: str) -> str:
     try:
-        return form(lookup.lower(), _ARGUMENTS[0])
+        return form(lookup.lower(), _VALUE)
     except KeyError:
         text = f"Unsupported lookup type: {lookup!r}"
         raise OperationalError(text) from None

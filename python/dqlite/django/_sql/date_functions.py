@@ -25,7 +25,10 @@ def may_match_index(expression: Any) -> bool:
 
 
 def _has_index_with_sql(meta: Any) -> bool:
-    """Return whether a table has a partial index, or one on an expression or a generated column."""
+    """Return whether an index of a table may be partial, or on an expression or computed column."""
+    if not meta.managed:
+        return True  # Django does not know its indexes
+
     for index in (*meta.indexes, *meta.constraints):
         is_index = hasattr(index, "contains_expressions")  # a CheckConstraint is none
         if is_index and (index.contains_expressions or index.condition is not None):

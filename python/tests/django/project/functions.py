@@ -161,6 +161,10 @@ def dates_in_queries() -> None:
     moments = [first + steps * dt.timedelta(hours=71, microseconds=250_000) for steps in range(60)]
     Visit.objects.bulk_create(Visit(start=it, day=it.date(), time=it.time()) for it in moments)
     Visit.objects.create()
+    with connection.cursor() as cursor:
+        cursor.execute("INSERT INTO shop_visit (start) VALUES ('2024-03-05 12:00:00 +00:00')")
+    assert Visit.objects.filter(start__date=dt.date(2024, 3, 5)).count() == 1
+    assert Visit.objects.filter(start__month=models.Value("3"), start__year=2024).count() == 1
 
     of_date, of_time = ["year", "quarter", "month", "week", "day"], ["hour", "minute", "second"]
     of_week = ["iso_year", "week_day", "iso_week_day"]
