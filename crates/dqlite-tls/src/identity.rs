@@ -202,7 +202,15 @@ impl Identity {
             seen: Arc::clone(&seen),
         };
 
-        let builder = ClientConfig::builder_with_provider(provider())
+        // Our nodes choose P-384 whenever a client offers it, and ring needs milliseconds for that
+        // group at both ends. Other servers have no secret, and may know no other group.
+        let mut provider = provider();
+        if self.ca == TrustSource::Secret {
+            let groups = &mut Arc::make_mut(&mut provider).kx_groups;
+            groups.retain(|group| group.name() != NamedGroup::secp384r1);
+        }
+
+        let builder = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(self.versions)
             .map_err(|error| TlsError::of(&error, None))?
             .dangerous()
@@ -227,7 +235,7 @@ impl Identity {
         };
         let witness = self.client_verifier(certificate);
         let seen = Arc::clone(&witness.seen);
-        let mut config = rustls::ServerConfig::builder_with_provider(server_provider())
+        let mut config = rustls::ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(self.versions)
             .map_err(|error| TlsError::of(&error, None))?
             .with_client_cert_verifier(Arc::new(witness))
@@ -328,23 +336,7 @@ impl Own {
 )]
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
-    Arc::clone(PROVIDER.get_or_init(|| {
-        // A client sends a key only for its first group; see `server_provider`.
-        let mut provider = rustls::crypto::ring::default_provider();
-        let groups = &mut provider.kx_groups;
-        groups.sort_by_key(|group| group.name() != NamedGroup::X25519);
-        Arc::new(provider)
-    }))
-}
-
-/// The provider without P-384, for which ring needs milliseconds at both ends. A server of rustls
-/// chooses that group whenever a client knows it. Each client knows P-256, too.
-#[cfg(feature = "tokio")]
-fn server_provider() -> Arc<CryptoProvider> {
-    let mut provider = CryptoProvider::clone(&provider());
-    let groups = &mut provider.kx_groups;
-    groups.retain(|group| group.name() != NamedGroup::secp384r1);
-    Arc::new(provider)
+    Arc::clone(PROVIDER.get_or_init(|| Arc::new(rustls::crypto::ring::default_provider())))
 }
 
 fn certificates(source: &Source) -> Result<Vec<CertificateDer<'static>>, TlsError> {

@@ -170,9 +170,8 @@ fn shared_self_signed_certificate_is_accepted() {
 
 #[cfg(feature = "tokio")]
 #[test]
-fn handshake_takes_the_fast_key_exchange_at_its_first_try() {
-    let fixture = Fixture::new();
-    let tls = Tls::for_node(fixture.files(&[HOST]), HOST).unwrap();
+fn handshake_with_a_secret_takes_the_fast_key_exchange_at_its_first_try() {
+    let tls = Tls::load(Secret::generate().unwrap().files().unwrap()).unwrap();
 
     let (_, _, connection) = handshake(&tls, &tls).0.unwrap().into_parts();
 
