@@ -134,7 +134,7 @@ build-release:
 	$(MAKE) build PROFILE=release
 
 .PHONY: bench
-bench: build-release target/bench/venv/.installed ## this project beside others, in turns, as docs/performance.md has it (about 100 minutes); PARTS= for some
+bench: build-release target/bench/venv/.installed ## this project beside others, in turns, as docs/performance.md has it (about 90 minutes); PARTS= for some
 	cargo build --locked --release -p dqlite-testkit --bin workload
 	$(BIN)/python bench/run.py $(PARTS)
 
