@@ -43,7 +43,7 @@ FOREIGN = {
 }
 FOREIGN |= {"ca_file", "max_over_time", "rule_files"}  # Prometheus
 FOREIGN |= {"include_name"}  # Alembic
-FOREIGN |= {"full_clean", "sync_to_async"}  # Django
+FOREIGN |= {"full_clean", "in_bulk", "sync_to_async"}  # Django
 FOREIGN |= {"delay_on_commit", "drop_test_database", "reset_db"}  # Celery, django-extensions
 FOREIGN |= {"set_ignore_missing"}  # sqlx
 FOREIGN |= {"control_fully", "create_savepoint", "join_transaction_mode"}  # SQLAlchemy
