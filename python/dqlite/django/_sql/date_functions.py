@@ -1,7 +1,7 @@
 # pyright: basic
 """Decides whether a query may compute a date by the node's function, in place of plain SQL.
 
-The functions are several times as fast. But a schema has plain SQL where it can, so that each
+The functions take less CPU. But a schema has plain SQL where it can, so that each
 program can write to a backup. And a query uses an index only if it has the same SQL.
 """
 
