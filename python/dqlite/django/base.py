@@ -35,7 +35,7 @@ from dqlite.django._migrations.state import MigrationState
 from dqlite.django._raw_rows import ConvertingCursor
 from dqlite.django._settings import checks, server
 from dqlite.django._settings.shared_options import shared_options
-from dqlite.django._sql import letter_case, locking
+from dqlite.django._sql import date_functions, letter_case, locking
 from dqlite.django._transactions import atomic_requests, requests
 from dqlite.django._transactions.driver import DriverConnection
 from dqlite.django._transactions.modes import Purpose, TransactionModes
@@ -99,6 +99,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         super().__init__(settings_dict, *args, **kwargs)
         self._migrations = MigrationState(self)
         self._modes = TransactionModes(self, self._migrations)
+        self.indexes = date_functions.Indexes(self)
 
     @property
     def needs_rollback(self) -> bool:

@@ -48,6 +48,7 @@ class DatabaseSchemaEditor(sqlite.DatabaseSchemaEditor):
         """Begin the migration."""
         wrapper: Any = self.connection
         with ExitStack() as stack:
+            stack.callback(wrapper.indexes.forget)
             stack.enter_context(wrapper.migrating())
             try:
                 editor = self._join() if self._may_join() else super().__enter__()

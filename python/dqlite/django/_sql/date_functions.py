@@ -7,30 +7,68 @@ program can write to a backup. And a query uses an index only if it has the same
 
 from __future__ import annotations
 
-from typing import Any, Final
+import time
+from typing import Any, Final, NamedTuple
 
 from django.db.models.expressions import Col, TemporalSubtraction
 from django.db.models.functions.datetime import Extract, TruncBase
 
+from dqlite._core.consistency import connection_for
+
 EXPRESSIONS: Final = (Extract, TruncBase, TemporalSubtraction)
 
+_KEEP_ANSWER_S: Final = 60.0
+"""An index that another connection has made is used after this time at the latest."""
 
-def may_match_index(expression: Any) -> bool:
-    """Return whether an index of one of its tables could contain the expression."""
-    for part in expression.flatten():
-        model = getattr(part.target, "model", None) if isinstance(part, Col) else None
-        if model is not None and _has_index_with_sql(model._meta):  # noqa: SLF001 - documented
-            return True
-    return False
+# The SQL of a date has a parenthesis, so its index has two. An index may also be on a generated
+# column, and a view is read through the indexes of its tables. `pragma_index_list` would move a
+# reading transaction from its own node to the leader.
+_MAY_HAVE_INDEX_WITH_SQL: Final = """
+SELECT count(*) FROM sqlite_master WHERE tbl_name = ? COLLATE NOCASE
+AND (type = 'index' AND sql GLOB '*(*(*' OR type = 'table' AND sql LIKE '% AS (%' OR type = 'view')
+"""
 
 
-def _has_index_with_sql(meta: Any) -> bool:
-    """Return whether an index of a table may be partial, or on an expression or computed column."""
-    if not meta.managed:
-        return True  # Django does not know its indexes
+class _Answer(NamedTuple):
+    may_have_index: bool
+    expires: float
 
-    for index in (*meta.indexes, *meta.constraints):
-        is_index = hasattr(index, "contains_expressions")  # a CheckConstraint is none
-        if is_index and (index.contains_expressions or index.condition is not None):
-            return True
-    return any(getattr(field, "generated", False) for field in meta.local_fields)
+
+class Indexes:
+    """What one connection knows of the indexes that contain SQL.
+
+    The models cannot tell: a migration may make an index by `RunSQL`.
+    """
+
+    def __init__(self, backend: Any) -> None:
+        self._backend = backend
+        self._answers: dict[str, _Answer] = {}
+
+    def may_contain(self, expression: Any) -> bool:
+        """Return whether an index of one of its tables could contain the expression."""
+        for part in expression.flatten():
+            model = getattr(part.target, "model", None) if isinstance(part, Col) else None
+            if model is not None and self._may_have_index(model._meta.db_table):  # noqa: SLF001 - documented
+                return True
+        return False
+
+    def forget(self) -> None:
+        """Ask the database again, because its schema has changed."""
+        self._answers.clear()
+
+    def _may_have_index(self, table: str) -> bool:
+        now = time.monotonic()
+        answer = self._answers.get(table)
+        if answer is None or answer.expires <= now:
+            answer = self._answers[table] = _Answer(self._ask(table), now + _KEEP_ANSWER_S)
+        return answer.may_have_index
+
+    def _ask(self, table: str) -> bool:
+        backend = self._backend
+        backend.ensure_connection()
+
+        # A cursor of Django would be logged, and it would be the one for which a compiler waits.
+        with backend.wrap_database_errors:
+            sql = _MAY_HAVE_INDEX_WITH_SQL
+            driver = connection_for(backend.connection, backend.read_level, sql)
+            return bool(driver.fetchval(sql, table))

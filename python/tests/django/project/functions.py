@@ -92,6 +92,7 @@ def main() -> None:
     any_value()
     dates_in_schema()
     dates_in_queries()
+    index_outside_of_model()
     for is_built_in in (True, False):
         connection.features.prefers_built_in_functions = is_built_in
         for function in OPERATORS:
@@ -192,6 +193,17 @@ def dates_in_queries() -> None:
         connection.features.prefers_built_in_functions = False
         assert computed == list(query.all()), case
         del connection.features.prefers_built_in_functions
+
+
+def index_outside_of_model() -> None:
+    """A query uses an index on a date that only a migration knows."""
+    month = functions.ExtractMonth("start")
+    in_march = Visit.objects.alias(month=month).filter(month=3)
+    assert "SCAN" in in_march.explain()
+
+    with connection.schema_editor() as editor:
+        editor.execute(models.Index(month, name="month").create_sql(Visit, editor), None)
+    assert "USING INDEX month" in in_march.explain()
 
 
 if __name__ == "__main__":
