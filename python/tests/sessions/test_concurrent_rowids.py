@@ -507,21 +507,20 @@ def test_insert_that_sqlite_refuses_waits_for_no_writer(ordinary, mine, idle):
         insert(ordinary, "plain")
 
 
-@pytest.mark.parametrize("verb", ["INSERT", "INSERT OR FAIL"])
-def test_failed_insert_into_a_strict_table_keeps_the_same_rows(ordinary, mine, verb):
-    def kept_rows():
-        ordinary.execute("BEGIN")
-        with pytest.raises(sqlite3.IntegrityError):
-            ordinary.execute(f"{verb} INTO t (n) VALUES (1), (2), ('three')")
-        rows = ordinary.execute("SELECT n FROM t").fetchall()
-        ordinary.rollback()
-        return rows
-
-    ordinary.execute("CREATE TABLE t (n INTEGER) STRICT")
-    alone = kept_rows()
+def test_insert_of_several_rows_into_a_strict_table_skips_reserved_ids(ordinary, mine):
+    ordinary.execute("CREATE TABLE t (id INTEGER PRIMARY KEY, n INTEGER) STRICT")
     mine.execute("BEGIN CONCURRENT")
-    insert(mine, "t")
-    assert kept_rows() == alone
+    assert mine.execute("INSERT INTO t (n) VALUES (0) RETURNING id").fetchall() == [(1,)]
+
+    several = "INSERT INTO t (n) VALUES (1), (?) RETURNING id"
+    ordinary.execute("BEGIN")
+    with pytest.raises(sqlite3.IntegrityError):
+        ordinary.execute(several, ["two"])
+    ordinary.commit()
+
+    assert ordinary.execute(several, [2]).fetchall() == [(2,), (3,)]
+    mine.commit()
+    assert mine.execute("SELECT * FROM t").fetchall() == [(1, 0), (2, 1), (3, 2)]
 
 
 @pytest.mark.parametrize("encoding", ["UTF-8", "UTF-16le", "UTF-16be"])

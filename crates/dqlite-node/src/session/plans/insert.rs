@@ -27,7 +27,6 @@ pub(super) struct Shape {
     /// The names of the rowid. There is at least one.
     pub(super) keys: Vec<String>,
     pub(super) has_autoincrement: bool,
-    pub(super) is_strict: bool,
     /// A trigger runs before each insert. The trigger does not read the rowid.
     pub(super) has_before_trigger: bool,
 }
@@ -360,7 +359,6 @@ mod tests {
             columns: vec!["a".into(), "id".into()],
             keys: keys.iter().map(ToString::to_string).collect(),
             has_autoincrement: false,
-            is_strict: false,
             has_before_trigger: false,
         };
         let new = rewrite(sql, &shape, |name| name[1..].parse().ok())?;

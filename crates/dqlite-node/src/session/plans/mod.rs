@@ -61,7 +61,6 @@ enum Method<'a> {
 /// An INSERT whose rowids the node can choose.
 pub(super) struct Insert<'a> {
     pub(super) numbering: Numbering<'a>,
-    is_strict: bool,
     /// `None` if the rows come from a query.
     row_count: Option<usize>,
     /// The rewritten text.
@@ -240,14 +239,6 @@ impl<'a> Plan<'a> {
 }
 
 impl Insert<'_> {
-    /// Returns true if the rewritten statement can leave other rows behind when it fails.
-    ///
-    /// SQLite undoes the earlier rows only if it has expected a failure. A call of a function lets
-    /// SQLite expect one, but a value of the wrong type for a STRICT table does not.
-    pub(super) fn fails_differently(&self) -> bool {
-        self.is_strict && self.row_count != Some(1)
-    }
-
     /// Reads where SQLite would put the new rows, in the state that the connection shows.
     pub(super) fn new_rows(&mut self) -> Result<NewRows> {
         Ok(NewRows {
@@ -309,7 +300,6 @@ fn plan_insert<'a>(
 
     let insert = Insert {
         numbering,
-        is_strict: shape.is_strict,
         row_count: new.row_count,
         sql: new.sql,
         statement: None,

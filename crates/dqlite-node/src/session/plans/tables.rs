@@ -123,7 +123,6 @@ fn with_rowids(sqlite: &Connection, name: &str, definition: &[Token<'_>]) -> Res
         columns,
         keys,
         has_autoincrement: definition.iter().any(|it| it.is("AUTOINCREMENT")),
-        is_strict: has_option(definition, "STRICT"),
         has_before_trigger: !before_triggers.is_empty(),
     };
     Ok(if is_watched {

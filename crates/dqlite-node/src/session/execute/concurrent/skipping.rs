@@ -192,7 +192,7 @@ impl<'a> Executor<'a> {
 
         // The rows get the ids that SQLite chooses, and not those just reserved. The client's
         // authorizer must see the client's own statement.
-        if insert.fails_differently() || self.functions.has_authorizer() {
+        if self.functions.has_authorizer() {
             reservation.add_table(&rows.table, rows.largest_id, &[]);
             return Some(self.step(statement, call));
         }
