@@ -10,6 +10,7 @@ from __future__ import annotations
 import time
 from typing import Any, Final, NamedTuple
 
+from django.db.backends.utils import strip_quotes
 from django.db.models.expressions import Col, TemporalSubtraction
 from django.db.models.functions.datetime import Extract, TruncBase
 
@@ -48,7 +49,7 @@ class Indexes:
         """Return whether an index of one of its tables could contain the expression."""
         for part in expression.flatten():
             model = getattr(part.target, "model", None) if isinstance(part, Col) else None
-            if model is not None and self._may_have_index(model._meta.db_table):  # noqa: SLF001 - documented
+            if model is not None and self._may_have_index(model):
                 return True
         return False
 
@@ -56,7 +57,8 @@ class Indexes:
         """Ask the database again, because its schema has changed."""
         self._answers.clear()
 
-    def _may_have_index(self, table: str) -> bool:
+    def _may_have_index(self, model: Any) -> bool:
+        table = strip_quotes(model._meta.db_table)  # noqa: SLF001 - documented
         now = time.monotonic()
         answer = self._answers.get(table)
         if answer is None or answer.expires <= now:

@@ -80,6 +80,7 @@ class Visit(models.Model):  # noqa: DJ008 - never shown
 
     class Meta:
         app_label = "shop"
+        db_table = '"shop_visit"'  # Django accepts a name in quotes
 
 
 def main() -> None:
