@@ -99,7 +99,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         super().__init__(settings_dict, *args, **kwargs)
         self._migrations = MigrationState(self)
         self._modes = TransactionModes(self, self._migrations)
-        self.indexes = date_functions.Indexes(self)
+        self.indexes = date_functions.Indexes()
 
     @property
     def needs_rollback(self) -> bool:

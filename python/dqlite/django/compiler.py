@@ -73,7 +73,8 @@ class SQLCompiler(compiler.SQLCompiler):
         connection = self.connection
         if isinstance(node, date_functions.EXPRESSIONS):
             # SQL that is only printed may become a view, so it is treated like that of a schema.
-            is_free = connection.is_for_compiler and not connection.indexes.may_contain(node)
+            is_run = connection.is_for_compiler
+            is_free = is_run and not connection.indexes.may_contain(node, connection)
             with connection.ops.using_date_functions(is_free=is_free):
                 return super().compile(node)
 

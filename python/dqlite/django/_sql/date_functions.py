@@ -41,15 +41,14 @@ class Indexes:
     The models cannot tell: a migration may make an index by `RunSQL`.
     """
 
-    def __init__(self, backend: Any) -> None:
-        self._backend = backend
+    def __init__(self) -> None:
         self._answers: dict[str, _Answer] = {}
 
-    def may_contain(self, expression: Any) -> bool:
+    def may_contain(self, expression: Any, backend: Any) -> bool:
         """Return whether an index of one of its tables could contain the expression."""
         for part in expression.flatten():
             model = getattr(part.target, "model", None) if isinstance(part, Col) else None
-            if model is not None and self._may_have_index(model):
+            if model is not None and self._may_have_index(model, backend):
                 return True
         return False
 
@@ -57,20 +56,19 @@ class Indexes:
         """Ask the database again, because its schema has changed."""
         self._answers.clear()
 
-    def _may_have_index(self, model: Any) -> bool:
+    def _may_have_index(self, model: Any, backend: Any) -> bool:
         table = strip_quotes(model._meta.db_table)  # noqa: SLF001 - documented
         now = time.monotonic()
         answer = self._answers.get(table)
         if answer is None or answer.expires <= now:
-            answer = self._answers[table] = _Answer(self._ask(table), now + _KEEP_ANSWER_S)
+            answer = self._answers[table] = _Answer(_ask(backend, table), now + _KEEP_ANSWER_S)
         return answer.may_have_index
 
-    def _ask(self, table: str) -> bool:
-        backend = self._backend
-        backend.ensure_connection()
 
-        # A cursor of Django would be logged, and it would be the one for which a compiler waits.
-        with backend.wrap_database_errors:
-            sql = _MAY_HAVE_INDEX_WITH_SQL
-            driver = connection_for(backend.connection, backend.read_level, sql)
-            return bool(driver.fetchval(sql, table))
+def _ask(backend: Any, table: str) -> bool:
+    backend.ensure_connection()
+
+    # A cursor of Django would be logged, and it would be the one for which a compiler waits.
+    with backend.wrap_database_errors:
+        driver = connection_for(backend.connection, backend.read_level, _MAY_HAVE_INDEX_WITH_SQL)
+        return bool(driver.fetchval(_MAY_HAVE_INDEX_WITH_SQL, table))
