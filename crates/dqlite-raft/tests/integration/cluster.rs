@@ -181,6 +181,7 @@ impl Pending {
 pub(crate) struct Cluster {
     pub(crate) network: Arc<Network>,
     pub(crate) compress_snapshots: bool,
+    heartbeat: Duration,
     limits: Compaction,
     running: BTreeMap<u64, Arc<Node>>,
     root: TempDir,
@@ -189,9 +190,14 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Starts this many voters. Node 1 leads.
     pub(crate) fn new(voters: u64, limits: Compaction) -> Self {
+        Self::with_heartbeat(voters, limits, Duration::from_millis(20))
+    }
+
+    pub(crate) fn with_heartbeat(voters: u64, limits: Compaction, heartbeat: Duration) -> Self {
         let mut cluster = Self {
             network: Arc::default(),
             compress_snapshots: true,
+            heartbeat,
             limits,
             running: BTreeMap::new(),
             root: tempfile::tempdir().unwrap(),
@@ -253,7 +259,7 @@ impl Cluster {
             own: peer(id),
             directory: self.directory(id),
             bootstrap: id == 1,
-            heartbeat: Duration::from_millis(20),
+            heartbeat: self.heartbeat,
             election_timeout: ELECTION_TIMEOUT,
             compress_snapshots: self.compress_snapshots,
             segment_bytes: 256 << 10,

@@ -5,13 +5,13 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use dqlite_raft::{Role, Stream};
 
 use crate::cluster::{Cluster, until};
 use crate::machine::KEEP_ALL;
 
-/// With one piece for each heartbeat, a megabyte would take minutes.
 const PIECE_BYTES: usize = 64;
 
 /// Takes all bytes at once, and passes one piece on with each call.
@@ -84,13 +84,14 @@ impl Stream for Buffered {
 
 #[test]
 fn buffered_bytes_do_not_wait_for_the_next_message() {
-    let mut cluster = Cluster::new(2, KEEP_ALL);
+    // With one piece for each heartbeat, the entry would take minutes.
+    let mut cluster = Cluster::with_heartbeat(2, KEEP_ALL, Duration::from_secs(1));
     cluster.network.wrap(|it| Buffered::around(it, false));
     cluster.start(3);
     cluster.add(3, Role::StandBy);
 
-    cluster.node(1).propose(&(0..140_000).collect::<Vec<_>>());
-    cluster.node(3).await_numbers(0..140_000);
+    cluster.node(1).propose(&(0..2400).collect::<Vec<_>>());
+    cluster.node(3).await_numbers(0..2400);
 }
 
 #[test]
