@@ -136,6 +136,7 @@ class Node(NodeProperties):
         self._entered = False
         self._closed = False
         self._stopping = False
+        self._is_in_start = False
         self._pid = os.getpid()
 
     def start(self, timeout: float | None = None) -> None:
@@ -154,17 +155,19 @@ class Node(NodeProperties):
             self._entered = False
             return
         self._stopping = False
-        if not self.is_running:
-            self._end_events()
-            self._log_thread = LogThread(self.native, self._address)
-            if self._on_event is not None:
-                self._event_thread = EventThread(self.native, self._on_event)
+        self._end_unused_threads()
+
+        self._is_in_start = True
         try:
-            self.native.start(self._start_timeout if timeout is None else timeout)
-        except BaseException:
             if not self.is_running:
-                self._end_events()
-            raise
+                self._log_thread = LogThread(self.native, self._address)
+                if self._on_event is not None:
+                    self._event_thread = EventThread(self.native, self._on_event)
+            self.native.start(self._start_timeout if timeout is None else timeout)
+        finally:
+            self._is_in_start = False
+            self._end_unused_threads()
+
         _running.add(self)
         uvicorn_exit.call_before(_stop_all)
 
@@ -195,7 +198,7 @@ class Node(NodeProperties):
         _running.discard(self)
         bound = self._stop_timeout if timeout is None else timeout
         stopped = Stopped(*self.native.stop(bound))
-        self._end_events()
+        self._end_unused_threads()
         return stopped
 
     def handover(self, timeout: float = HANDOVER_TIMEOUT_S, *, roles: bool = False) -> None:
@@ -433,13 +436,16 @@ class Node(NodeProperties):
                 text, node_address=self._address, outcome=error.outcome
             ) from error
 
-    def _end_events(self) -> None:
-        events, self._event_thread = self._event_thread, None
-        log, self._log_thread = self._log_thread, None
-        if log is not None:
-            log.end(EVENTS_TIMEOUT_S)
-        if events is not None:
-            events.end(EVENTS_TIMEOUT_S)
+    def _end_unused_threads(self) -> None:
+        """End the threads of the log and the events, unless the node runs or is being started."""
+        # They are read before the check. After it, another thread's `start` may replace them.
+        threads = [self._log_thread, self._event_thread]
+        if self._is_in_start or self.is_running:
+            return
+
+        for thread in threads:
+            if thread is not None and not thread.is_over.is_set():
+                thread.end(EVENTS_TIMEOUT_S)
 
     def _close_databases(self) -> None:
         """Close all databases, which ends running statements.

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::io::{PipeWriter, Write as _};
 use std::sync::atomic::{AtomicI32, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use dqlite_client::{NodeInfo, Role};
@@ -137,6 +137,24 @@ impl RunResult {
     }
 }
 
+/// The time from one start of a node to its end, including restarts after crashes.
+///
+/// A call waits for its own run. Before it wakes, another thread may have started the next one.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Run(Arc<OnceLock<RunResult>>);
+
+impl Run {
+    /// Returns a run that is over.
+    pub(crate) fn ended(result: RunResult) -> Self {
+        Self(Arc::new(result.into()))
+    }
+
+    /// Returns `None` while there is a supervisor thread.
+    pub(crate) fn result(&self) -> Option<&RunResult> {
+        self.0.get()
+    }
+}
+
 /// The request to stop a node.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StopRequest {
@@ -167,9 +185,8 @@ struct LogSubscriber {
 /// The last known state of a node, with the requests and subscribers of the application.
 #[derive(Debug)]
 pub(crate) struct NodeSnapshot {
-    /// True while there is a supervisor thread.
-    pub(crate) running: bool,
-    pub(crate) result: Option<RunResult>,
+    /// The present run, or the last one.
+    pub(crate) run: Run,
     pub(crate) state: State,
     pub(crate) why: String,
     pub(crate) missing: Vec<Missing>,
@@ -214,8 +231,7 @@ pub(crate) struct SharedState {
 impl SharedState {
     pub(crate) fn new(id: Option<u64>) -> Self {
         let node = NodeSnapshot {
-            running: false,
-            result: None,
+            run: Run::ended(RunResult::Stopped(Stopped::default())),
             state: State::Stopped,
             why: String::new(),
             missing: Vec::new(),
@@ -381,10 +397,13 @@ pub(crate) enum WaitResult<T> {
 }
 
 impl NodeSnapshot {
+    pub(crate) fn is_running(&self) -> bool {
+        self.run.result().is_none()
+    }
+
     /// Resets the state for a start.
     pub(crate) fn begin_run(&mut self, wake: PipeWriter) {
-        self.running = true;
-        self.result = None;
+        self.run = Run::default();
         self.restarts = 0;
         self.crash = None;
         self.stop = None;
@@ -401,10 +420,11 @@ impl NodeSnapshot {
             RunResult::Failed(_) => State::Failed,
         };
         self.set_state(state, result.text());
-        self.running = false;
         self.wake = None;
         self.stop = None;
-        self.result = Some(result);
+
+        let ended = self.run.0.set(result);
+        debug_assert!(ended.is_ok(), "a run ends once");
     }
 
     /// Clears everything that belongs to one process.

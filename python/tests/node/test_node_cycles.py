@@ -10,6 +10,7 @@ import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -147,6 +148,25 @@ def test_stop_during_start(address: str, tmp_path: Path) -> None:
     with node:
         node.wait_ready(30)
         assert node.state == "ready"
+
+
+def test_stop_leaves_the_events_of_a_later_start(address, tmp_path, monkeypatch):
+    events = []
+    node = dqlite.Node(address, tmp_path, on_event=events.append)
+
+    def stop_and_start_again(timeout):
+        monkeypatch.undo()
+        stopped = node.native.stop(timeout)
+        node.start()
+        return stopped
+
+    with node:
+        monkeypatch.setattr(node, "_handle", SimpleNamespace(stop=stop_and_start_again))
+        node.stop()
+        assert node.is_running
+
+    states = [event["to"] for event in events if event["type"] == "state"]
+    assert states.count("stopped") == 2
 
 
 FORKED = """

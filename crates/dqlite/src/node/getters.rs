@@ -35,7 +35,7 @@ impl Node {
     /// Returns the state; [`State::Draining`] as soon as a stop was requested.
     pub fn state(&self) -> State {
         self.read(State::Stopped, |node| match node.stop {
-            Some(_) if node.running => State::Draining,
+            Some(_) if node.is_running() => State::Draining,
             _ => node.state,
         })
     }
@@ -47,7 +47,7 @@ impl Node {
 
     /// Returns true from the start to the end of a stop, also while a crashed process is restarted.
     pub fn is_running(&self) -> bool {
-        self.read(false, |node| node.running)
+        self.read(false, NodeSnapshot::is_running)
     }
 
     /// Returns the leader, as this node's raft reports it.

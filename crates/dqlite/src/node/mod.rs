@@ -87,7 +87,7 @@ impl Node {
     pub(crate) fn check_running(&self) -> Result<(), NodeError> {
         self.check_owner()?;
         let node = self.shared.lock();
-        if node.running {
+        if node.is_running() {
             Ok(())
         } else {
             Err(self.not_running_now(&node))

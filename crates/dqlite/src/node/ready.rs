@@ -42,7 +42,7 @@ impl Node {
         self.check_owner()?;
         let deadline = Instant::now() + timeout;
         let is_ready = |node: &mut NodeSnapshot| {
-            if !node.running {
+            if !node.is_running() {
                 return Some(Err(self.not_running_now(node)));
             }
             (node.state == State::Ready).then_some(Ok(()))

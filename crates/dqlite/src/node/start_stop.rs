@@ -9,7 +9,7 @@ use dqlite_control::Stage;
 use crate::node::Node;
 use crate::node_error::NodeError;
 use crate::node_state::{
-    NodeFailure, NodeSnapshot, RunResult, StartProgress, StopRequest, Stopped, WaitResult,
+    NodeFailure, NodeSnapshot, Run, RunResult, StartProgress, StopRequest, Stopped, WaitResult,
 };
 use crate::supervisor;
 use crate::wait::{BlockingWaiter, Waiter, block_on};
@@ -48,28 +48,30 @@ impl Node {
     ) -> Result<(), NodeError> {
         self.check_owner()?;
         let started_at = Instant::now();
-        self.start_supervisor(timeout)?;
-        self.wait_until_serving(started_at, timeout, waiter).await?;
+        let run = self.start_supervisor(timeout)?;
+        self.wait_until_serving(&run, started_at, timeout, waiter)
+            .await?;
+
         let deadline = Instant::now() + self.options.ready_grace();
-        let is_ready = |node: &mut NodeSnapshot| match &node.result {
+        let is_ready = |node: &mut NodeSnapshot| match run.result() {
             Some(result) => Some(Err(result.clone())),
             None => {
                 (node.progress == StartProgress::Ready || node.stop.is_some()).then_some(Ok(()))
             }
         };
-        let guard = StopIfDropped(self);
+        let guard = StopIfDropped(self, &run);
         let waited = waiter.wait(&self.shared, |_| deadline, is_ready).await;
         guard.disarm();
         match waited {
             WaitResult::Found(Err(result)) => Err(self.start_error(result)),
             WaitResult::Found(Ok(())) | WaitResult::TimedOut => Ok(()),
-            WaitResult::Interrupted => self.interrupted_start(waiter).await,
+            WaitResult::Interrupted => self.interrupted_start(&run, waiter).await,
         }
     }
 
-    pub(crate) fn start_supervisor(&self, start_timeout: Duration) -> Result<(), NodeError> {
+    pub(crate) fn start_supervisor(&self, start_timeout: Duration) -> Result<Run, NodeError> {
         let mut thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner);
-        if self.shared.lock().running {
+        if self.shared.lock().is_running() {
             let address = self.address().to_owned();
             return Err(NodeError::AlreadyRunning { address });
         }
@@ -79,11 +81,13 @@ impl Node {
             &self.options,
             start_timeout,
         )?);
-        Ok(())
+        // No other run can have begun, because `thread` is still locked.
+        Ok(self.shared.lock().run.clone())
     }
 
     async fn wait_until_serving(
         &self,
+        run: &Run,
         started_at: Instant,
         timeout: Duration,
         waiter: &mut impl Waiter,
@@ -94,11 +98,11 @@ impl Node {
             }
             None => started_at + timeout,
         };
-        let is_serving = |node: &mut NodeSnapshot| match &node.result {
+        let is_serving = |node: &mut NodeSnapshot| match run.result() {
             Some(result) => Some(Err(result.clone())),
             None => (node.progress >= StartProgress::Serving).then_some(Ok(())),
         };
-        let guard = StopIfDropped(self);
+        let guard = StopIfDropped(self, run);
         let waited = waiter.wait(&self.shared, deadline, is_serving).await;
         guard.disarm();
         match waited {
@@ -107,17 +111,21 @@ impl Node {
             WaitResult::TimedOut => {
                 let failure = self.timed_out_start(timeout);
                 waiter.ignore_interrupts();
-                self.stop_with(Duration::ZERO, waiter).await?;
+                self.stop_run(run, Duration::ZERO, waiter).await?;
                 Err(self.start_error(RunResult::Failed(failure)))
             }
-            WaitResult::Interrupted => self.interrupted_start(waiter).await,
+            WaitResult::Interrupted => self.interrupted_start(run, waiter).await,
         }
     }
 
     /// Stops the node after the caller has interrupted its start.
-    async fn interrupted_start(&self, waiter: &mut impl Waiter) -> Result<(), NodeError> {
+    async fn interrupted_start(
+        &self,
+        run: &Run,
+        waiter: &mut impl Waiter,
+    ) -> Result<(), NodeError> {
         waiter.ignore_interrupts();
-        self.stop_with(Duration::ZERO, waiter).await?;
+        self.stop_run(run, Duration::ZERO, waiter).await?;
         Err(NodeError::Interrupted)
     }
 
@@ -197,19 +205,29 @@ impl Node {
         waiter: &mut impl Waiter,
     ) -> Result<Stopped, NodeError> {
         self.check_owner()?;
-        self.request_stop(timeout);
-        let has_ended = |node: &mut NodeSnapshot| (!node.running).then(|| node.result.clone());
+        let run = self.shared.lock().run.clone();
+        self.stop_run(&run, timeout, waiter).await
+    }
+
+    async fn stop_run(
+        &self,
+        run: &Run,
+        timeout: Duration,
+        waiter: &mut impl Waiter,
+    ) -> Result<Stopped, NodeError> {
+        self.request_stop(run, timeout);
+
+        let has_ended = |_: &mut NodeSnapshot| run.result().cloned();
         let deadline = Instant::now() + timeout + KILL_TIMEOUT;
         match waiter.wait(&self.shared, |_| deadline, has_ended).await {
             WaitResult::Found(result) => {
                 self.join_supervisor();
                 Ok(match result {
-                    Some(RunResult::Stopped(stopped)) => stopped,
-                    Some(RunResult::Failed(failure)) => Stopped {
+                    RunResult::Stopped(stopped) => stopped,
+                    RunResult::Failed(failure) => Stopped {
                         ending: failure.text,
                         ..Stopped::default()
                     },
-                    None => Stopped::default(),
                 })
             }
             WaitResult::TimedOut => Err(NodeError::Stop {
@@ -220,13 +238,13 @@ impl Node {
         }
     }
 
-    /// Asks the supervisor to stop the node. If that was requested before, the earlier deadline
-    /// counts.
-    pub(crate) fn request_stop(&self, timeout: Duration) {
+    /// Asks the supervisor to end `run`, unless it is over. If that was requested before, the
+    /// earlier deadline counts.
+    pub(crate) fn request_stop(&self, run: &Run, timeout: Duration) {
         let now = Instant::now();
         let deadline = now + timeout;
         self.shared.change(|node| {
-            if node.running {
+            if run.result().is_none() {
                 let earlier = node.stop;
                 node.stop = Some(StopRequest {
                     requested_at: earlier.map_or(now, |stop| stop.requested_at),
@@ -241,14 +259,14 @@ impl Node {
     fn join_supervisor(&self) {
         let mut thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner);
         // Another thread may have started the node again.
-        if !self.shared.lock().running {
+        if !self.shared.lock().is_running() {
             join(thread.take());
         }
     }
 }
 
 /// Stops the node if the future of its start is dropped while it waits.
-struct StopIfDropped<'a>(&'a Node);
+struct StopIfDropped<'a>(&'a Node, &'a Run);
 
 impl StopIfDropped<'_> {
     fn disarm(self) {
@@ -258,7 +276,7 @@ impl StopIfDropped<'_> {
 
 impl Drop for StopIfDropped<'_> {
     fn drop(&mut self) {
-        self.0.request_stop(Duration::ZERO);
+        self.0.request_stop(self.1, Duration::ZERO);
     }
 }
 

@@ -153,7 +153,7 @@ impl Machine {
     fn end(&mut self, timeout: Duration) {
         if !self.has_ended() {
             self.phase = Phase::Ending;
-            self.run.node.request_stop(timeout);
+            self.run.request_stop(timeout);
         }
     }
 
@@ -307,9 +307,7 @@ impl Machine {
             (Ok(_turn), Some(change)) => {
                 self.deferral = None;
                 self.phase = Phase::Stopping(Box::new(change));
-                self.run
-                    .node
-                    .request_stop(self.run.node.options.stop_timeout());
+                self.run.request_stop(self.run.node.options.stop_timeout());
             }
             (Ok(turn), None) => turn.withdraw(),
             (Err(reason), _) => {

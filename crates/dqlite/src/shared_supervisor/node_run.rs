@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
 use std::thread;
+use std::time::Duration;
 
 use dqlite_client::internal::whole_file::{self, Limit};
 use dqlite_control::{App, Options, Stage, ToNode};
@@ -13,7 +14,7 @@ use super::{CHECK_INTERVAL, Input};
 use crate::checked_options::{CheckedOptions, Owner};
 use crate::node::Node;
 use crate::node::builder::path_value;
-use crate::node_state::{REVOKED_OPTION, RunResult, StartProgress};
+use crate::node_state::{REVOKED_OPTION, Run, RunResult, StartProgress};
 use crate::supervisor::open_executable::OpenExecutable;
 use crate::supervisor::settings::{ARCHIVE_VARIABLES, Settings, Version};
 use crate::supervisor::sharing::archive_variables;
@@ -37,6 +38,7 @@ pub(super) struct Starter {
 pub(super) struct NodeRun {
     pub(super) node: Node,
     pub(super) with: Startable,
+    run: Run,
     /// The secret at the start. Its file may belong to a release that is deleted later.
     secret: Option<String>,
 }
@@ -99,16 +101,16 @@ impl Starter {
                 .keep_option(REVOKED_OPTION, revoked.into());
         }
 
-        let (events, state, inputs) =
-            (node.events(), Arc::clone(&node.shared), self.inputs.clone());
-        if let Err(error) = node.start_supervisor(node.options.start_timeout()) {
-            state.lock().result = Some(RunResult::failed(Stage::Config, error.to_string()));
-        }
+        let (events, inputs) = (node.events(), self.inputs.clone());
+        let run = match node.start_supervisor(node.options.start_timeout()) {
+            Ok(run) => run,
+            Err(error) => Run::ended(RunResult::failed(Stage::Config, error.to_string())),
+        };
+        let awaited = run.clone();
         thread::spawn(move || {
             loop {
                 // The result is read first, so that no event can follow it.
-                let result = state.lock().result.clone();
-                if let Some(result) = result {
+                if let Some(result) = awaited.result().cloned() {
                     let last = events.try_iter().map(Input::Event);
                     return last
                         .chain([Input::Ended(result)])
@@ -122,7 +124,12 @@ impl Starter {
         });
 
         let secret = secret_in(&with.settings.options);
-        NodeRun { node, with, secret }
+        NodeRun {
+            node,
+            with,
+            run,
+            secret,
+        }
     }
 }
 
@@ -133,6 +140,10 @@ impl NodeRun {
 
     pub(super) fn is_serving(&self) -> bool {
         self.node.shared.lock().progress >= StartProgress::Serving
+    }
+
+    pub(super) fn request_stop(&self, timeout: Duration) {
+        self.node.request_stop(&self.run, timeout);
     }
 
     pub(super) fn send(&self, request: ToNode) {

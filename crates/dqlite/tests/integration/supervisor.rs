@@ -487,6 +487,40 @@ fn interrupted_start_leaves_no_process() {
 }
 
 #[test]
+fn stop_does_not_wait_for_a_node_that_was_started_again() {
+    let fake = Fake::new();
+    let node = fake.builder("deaf").start().unwrap();
+
+    // The stop looks at the node again only after this call.
+    let mut start_again = || {
+        node.stop().unwrap();
+        node.start().unwrap();
+        false
+    };
+    let stopped = node.stop_within(Duration::ZERO, &mut start_again).unwrap();
+
+    assert!(stopped.killed);
+    assert_eq!(node.state(), State::Ready);
+    node.stop_within(Duration::ZERO, &mut || false).unwrap();
+}
+
+#[test]
+fn interrupted_start_does_not_stop_a_node_that_was_started_again() {
+    let fake = Fake::new();
+    let node = fake.builder("loads").build().unwrap();
+
+    let mut start_again = || {
+        node.stop().unwrap();
+        node.start().unwrap();
+        true
+    };
+    let error = node.start_within(TIMEOUT, &mut start_again).unwrap_err();
+
+    assert!(matches!(error, NodeError::Interrupted), "{error}");
+    assert!(node.is_running());
+}
+
+#[test]
 fn stop_during_restart_delay_is_immediate() {
     let fake = Fake::new();
     let node = fake.builder("crash-loop").build().unwrap();
