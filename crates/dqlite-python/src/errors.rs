@@ -10,6 +10,7 @@ use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyDict, PyModule};
 
 use crate::gil::enter;
+use crate::gil::once::get_or_make;
 
 static EXCEPTIONS: PyOnceLock<Py<PyModule>> = PyOnceLock::new();
 
@@ -73,9 +74,10 @@ pub(crate) fn code_names(py: Python<'_>) -> PyResult<Bound<'_, PyDict>> {
 }
 
 fn class<'py>(py: Python<'py>, name: &str) -> PyResult<Bound<'py, PyAny>> {
-    let module = EXCEPTIONS
-        .get_or_try_init(py, || py.import("dqlite.exceptions").map(Bound::unbind))?
-        .bind(py);
+    let module = get_or_make(py, &EXCEPTIONS, || {
+        py.import("dqlite.exceptions").map(Bound::unbind)
+    })?
+    .bind(py);
     module.getattr(name)
 }
 

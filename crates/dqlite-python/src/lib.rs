@@ -43,7 +43,7 @@ use crate::rules::{changes, coordination, pool, retry, sql_text};
 use crate::session::{
     commit_wait, config, connect, connection, functions, lost_request, row_stream, statement_batch,
 };
-use crate::values::{arrow, encode, record, result, result_shape};
+use crate::values::{arrow, datetime, encode, record, result, result_shape};
 
 #[pymodule]
 fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
@@ -52,6 +52,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     embedding::register(module)?;
     retry::register(module)?;
     sql_text::register(module)?;
+    datetime::prepare(module.py())?;
 
     module.add("__version__", env!("CARGO_PKG_VERSION"))?;
     module.add_class::<future::StatementFuture>()?;

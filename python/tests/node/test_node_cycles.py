@@ -169,6 +169,43 @@ def test_stop_leaves_the_events_of_a_later_start(address, tmp_path, monkeypatch)
     assert states.count("stopped") == 2
 
 
+FORKED_IN_FIRST_CALL = """
+import functools, operator, os, signal, sys, threading, dqlite
+node = dqlite.Node(sys.argv[1], sys.argv[2])
+has_begun = threading.Lock()
+has_begun.acquire()
+
+def call():
+    # No Python code runs between these steps, so the main thread gets the GIL inside the last one.
+    steps = [has_begun.release, functools.partial(sum, range(5_000_000))]
+    steps += [functools.partial(sys.setswitchinterval, 60)]
+    steps += [functools.partial(node.native.wait_ready, 1)]
+    try:
+        list(map(operator.methodcaller("__call__"), steps))
+    except dqlite.NodeNotRunningError:
+        pass
+
+threading.Thread(target=call).start()
+has_begun.acquire()
+sum(range(1_000_000))  # lets the other thread go on until it needs the GIL
+child = os.fork()
+if not child:
+    signal.alarm(20)
+    try:
+        node.wait_ready(1)
+    except dqlite.InterfaceError:
+        os._exit(0)
+    os._exit(1)
+print(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+"""
+
+
+def test_fork_during_the_first_call_of_another_thread(address, tmp_path):
+    command = [sys.executable, "-c", FORKED_IN_FIRST_CALL, address, tmp_path]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=True)
+    assert done.stdout == "0\n"
+
+
 FORKED = """
 import os, sys, threading, dqlite
 node = dqlite.Node(sys.argv[1], sys.argv[2])

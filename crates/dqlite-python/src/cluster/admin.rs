@@ -34,42 +34,24 @@ const SIGNAL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The time in which a node must answer before it becomes a voter.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The arguments of `dqlite.SessionInfo`, as a dictionary.
-#[derive(IntoPyObject)]
-struct SessionFields {
-    id: u64,
-    node: String,
-    peer: String,
-    credential: Option<String>,
-    application: Option<String>,
-    database: String,
-    state: String,
-    statement: Option<String>,
-    age: f64,
-    state_age: f64,
-    transaction_age: Option<f64>,
-    holds_lock: bool,
-    waits_for: Option<u64>,
-}
-
-impl From<SessionInfo> for SessionFields {
-    fn from(it: SessionInfo) -> Self {
-        Self {
-            id: it.id,
-            node: it.node,
-            peer: it.peer,
-            credential: it.credential,
-            application: it.application,
-            database: it.database,
-            state: it.state,
-            statement: it.statement,
-            age: it.age.as_secs_f64(),
-            state_age: it.state_age.as_secs_f64(),
-            transaction_age: it.transaction_age.map(|age| age.as_secs_f64()),
-            holds_lock: it.holds_lock,
-            waits_for: it.waits_for,
-        }
-    }
+/// Returns the arguments of `dqlite.SessionInfo`.
+fn session_fields(py: Python<'_>, session: SessionInfo) -> PyResult<Bound<'_, PyDict>> {
+    let transaction_age = session.transaction_age.map(|age| age.as_secs_f64());
+    let fields = PyDict::new(py);
+    fields.set_item("id", session.id)?;
+    fields.set_item("node", session.node)?;
+    fields.set_item("peer", session.peer)?;
+    fields.set_item("credential", session.credential)?;
+    fields.set_item("application", session.application)?;
+    fields.set_item("database", session.database)?;
+    fields.set_item("state", session.state)?;
+    fields.set_item("statement", session.statement)?;
+    fields.set_item("age", session.age.as_secs_f64())?;
+    fields.set_item("state_age", session.state_age.as_secs_f64())?;
+    fields.set_item("transaction_age", transaction_age)?;
+    fields.set_item("holds_lock", session.holds_lock)?;
+    fields.set_item("waits_for", session.waits_for)?;
+    Ok(fields)
 }
 
 /// Cluster administration; the stub has the documentation.
@@ -201,12 +183,19 @@ impl Admin {
     }
 
     /// Returns the sessions of all members that answer, or of the node at `address`.
-    fn sessions(&self, py: Python<'_>, address: Option<String>) -> PyResult<Vec<SessionFields>> {
+    fn sessions<'py>(
+        &self,
+        py: Python<'py>,
+        address: Option<String>,
+    ) -> PyResult<Vec<Bound<'py, PyDict>>> {
         let sessions = self.ask(py, move |admin| match address {
             Some(address) => admin.sessions_from(&address),
             None => admin.sessions(),
         })?;
-        Ok(sessions.into_iter().map(SessionFields::from).collect())
+        sessions
+            .into_iter()
+            .map(|session| session_fields(py, session))
+            .collect()
     }
 
     /// Returns false if there was no such database.

@@ -10,11 +10,11 @@ use std::time::Instant;
 
 use pyo3::PyTraverseError;
 use pyo3::gc::PyVisit;
-use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::{PyEllipsis, PyList, PyString, PyTuple};
 
 use crate::drivers::event_loop;
+use crate::gil::once::intern;
 use crate::gil::{Guarded, enter, release};
 use crate::interpreter::future::StatementFuture;
 use crate::session::connection::Connection;

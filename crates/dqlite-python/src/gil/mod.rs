@@ -17,6 +17,7 @@
 #[cfg_attr(target_os = "linux", path = "main_thread/linux.rs")]
 #[cfg_attr(not(target_os = "linux"), path = "main_thread/portable.rs")]
 pub(crate) mod main_thread;
+pub(crate) mod once;
 
 use std::cell::Cell;
 use std::ops::Deref;

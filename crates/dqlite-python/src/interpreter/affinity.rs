@@ -2,13 +2,13 @@
 
 use std::sync::OnceLock;
 
-use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::PyDict;
 
 use crate::errors;
 use crate::gil::Guarded;
+use crate::gil::once::{get_or_make, intern};
 
 /// The process and the event loop that an object belongs to.
 pub(crate) struct Affinity {
@@ -165,7 +165,7 @@ impl Affinity {
 /// Returns the running event loop of this thread, or None.
 fn running_loop(py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
     static RUNNING: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-    let running = RUNNING.get_or_try_init(py, || {
+    let running = get_or_make(py, &RUNNING, || {
         py.import("asyncio.events")?
             .getattr("_get_running_loop")
             .map(Bound::unbind)

@@ -11,12 +11,12 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use pyo3::PyTraverseError;
 use pyo3::exceptions::{PyBaseException, PyRuntimeError, PyStopIteration};
 use pyo3::gc::PyVisit;
-use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::PyDict;
 
 use crate::errors;
+use crate::gil::once::{get_or_make, intern};
 use crate::gil::{Guarded, enter, release};
 
 thread_local! {
@@ -329,7 +329,7 @@ fn throw(error: &Bound<'_, PyAny>) -> PyResult<()> {
 fn cancelled(py: Python<'_>, message: Option<Py<PyAny>>) -> PyErr {
     static CANCELLED: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
     let _permit = enter(py);
-    let class = CANCELLED.get_or_try_init(py, || {
+    let class = get_or_make(py, &CANCELLED, || {
         py.import("asyncio")?
             .getattr("CancelledError")
             .map(Bound::unbind)

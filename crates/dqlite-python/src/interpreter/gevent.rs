@@ -11,10 +11,10 @@ use std::sync::mpsc::sync_channel;
 use std::time::{Duration, Instant};
 
 use dqlite_client::internal::platform::{AsFd as _, AsRawFd as _, RawFd, Wakeup};
-use pyo3::intern;
 use pyo3::prelude::*;
 
 use crate::errors;
+use crate::gil::once::intern;
 
 /// The time between two calls of `check` in [`run_in_thread`].
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);

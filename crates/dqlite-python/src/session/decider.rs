@@ -12,12 +12,13 @@ use dqlite_proto::outcome::{Effect, RequestContext};
 use dqlite_proto::session::Route;
 use dqlite_proto::sql::StatementKind;
 use dqlite_proto::{Code, Failure, Outcome, Retry, Successor};
+use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use pyo3::types::PyString;
-use pyo3::{IntoPyObjectExt, intern};
 
 use crate::errors;
 use crate::gil::enter;
+use crate::gil::once::intern;
 use crate::random::random;
 use crate::session::config::Config;
 use crate::session::connection::{Connection, NearTransaction};

@@ -3,12 +3,13 @@
 
 use dqlite_client::internal::fd::{Executions, Grouping, finalize};
 use dqlite_proto::{Session, Violation};
+use pyo3::IntoPyObjectExt as _;
 use pyo3::prelude::*;
 use pyo3::types::PyIterator;
-use pyo3::{IntoPyObjectExt as _, intern};
 
 use crate::errors;
 use crate::gil::enter;
+use crate::gil::once::intern;
 use crate::session::pending_statement::PendingStatement;
 use crate::values::encode;
 use crate::values::result::Result as StatementResult;

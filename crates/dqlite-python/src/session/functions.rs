@@ -5,11 +5,11 @@ use std::sync::Arc;
 use dqlite_proto::function::{self, Call, FunctionKind, Signature};
 use dqlite_proto::{Code, Failure, Params};
 use pyo3::exceptions::PyException;
-use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;
 
 use crate::errors;
+use crate::gil::once::intern;
 use crate::session::connection::Connection;
 use crate::values::result_shape::Types;
 use crate::values::{decode, encode};

@@ -5,8 +5,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use pyo3::PyTraverseError;
 use pyo3::gc::PyVisit;
-use pyo3::intern;
 use pyo3::prelude::*;
+
+use crate::gil::once::intern;
 
 /// The queues of one connection: tasks inside its transaction block have one of their own.
 #[derive(Default)]

@@ -11,6 +11,16 @@ use crate::errors;
 /// The Julian day of 1970-01-01.
 const EPOCH: i32 = 2_440_588;
 
+/// Makes PyO3 look up the types of dates while the module is imported. Later, another thread could
+/// fork during the lookup; see [`crate::gil::once`].
+pub(crate) fn prepare(py: Python<'_>) -> PyResult<()> {
+    for text in ["1970-01-01", "1970-01-01 00:00:00Z", "00:00:00+01:00"] {
+        let value = from_text(py, text)?.expect("the text is a date or a time");
+        to_text(&value)?;
+    }
+    Ok(())
+}
+
 /// Returns the text of a `date`, `time` or `datetime`, as clients in Go, C and Python write it.
 ///
 /// Returns `None` for other types. An offset with a fraction of a second is a `DataError`.

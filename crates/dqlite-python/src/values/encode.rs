@@ -4,13 +4,13 @@ use std::sync::{Mutex, PoisonError};
 
 use dqlite_proto::{Params, ValueRef, Violation};
 use pyo3::exceptions::{PyOverflowError, PyTypeError, PyUnicodeEncodeError};
-use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::{
     PyBool, PyByteArray, PyBytes, PyDict, PyFloat, PyInt, PyList, PyMemoryView, PyString, PyTuple,
 };
 
 use crate::errors;
+use crate::gil::once::intern;
 use crate::statement::Statement;
 use crate::values::datetime;
 

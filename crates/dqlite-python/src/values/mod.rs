@@ -11,7 +11,7 @@
 //! | `arrow` | results and bulk loads in Arrow's memory format |
 
 pub(crate) mod arrow;
-mod datetime;
+pub(crate) mod datetime;
 pub(crate) mod decode;
 pub(crate) mod encode;
 pub(crate) mod record;

@@ -8,6 +8,8 @@ use pyo3::types::{PyBytes, PyFloat, PyInt, PyString};
 
 use super::fields::{Field, FieldPath, items};
 
+use crate::gil::once::get_or_make;
+
 /// The encoding that keeps text which is not UTF-8 in a str.
 const TEXT: (&str, &str) = ("utf-8", "surrogateescape");
 
@@ -21,7 +23,7 @@ struct Tagged {
 impl Tagged {
     fn get(py: Python<'_>) -> PyResult<&Self> {
         static TAGGED: PyOnceLock<Tagged> = PyOnceLock::new();
-        TAGGED.get_or_try_init(py, || {
+        get_or_make(py, &TAGGED, || {
             let module = py.import("dqlite.wire")?;
             Ok(Self {
                 unix_time: module.getattr("UnixTime")?.unbind(),

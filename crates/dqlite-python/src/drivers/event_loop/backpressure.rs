@@ -3,11 +3,11 @@
 
 use dqlite_client::internal::platform::AsRawFd as _;
 use dqlite_proto::Event;
-use pyo3::intern;
 use pyo3::prelude::*;
 
 use crate::drivers::event_loop::socket::{close, close_with, flush_or_report, resume_reading};
 use crate::drivers::event_loop::timer;
+use crate::gil::once::intern;
 use crate::session::connection::{PyConnection, SocketState, StreamEvent, stream_event};
 use crate::session::row_stream::Stream;
 

@@ -4,12 +4,12 @@ use std::time::{Duration, Instant};
 
 use dqlite_client::internal::fd::interrupt_timeout;
 use dqlite_proto::Progress;
-use pyo3::intern;
 use pyo3::prelude::*;
 
 use crate::drivers::event_loop::executemany;
 use crate::drivers::event_loop::socket::{close, flush_or_report};
 use crate::drivers::event_loop::timer::{arm, is_silent, next_check};
+use crate::gil::once::intern;
 use crate::interpreter::future::resolve;
 use crate::session::connection::{
     ConnectionState, DRAIN_TIMEOUT, PyConnection, SocketState, end_statement,

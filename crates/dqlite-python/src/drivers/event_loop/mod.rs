@@ -13,11 +13,11 @@ use std::time::{Duration, Instant};
 use dqlite_client::internal::fd::{Filled, Link};
 use dqlite_proto::outcome::SessionAfter;
 use dqlite_proto::{Event, Violation};
-use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;
 
 use crate::errors::{self, Loss};
+use crate::gil::once::intern;
 use crate::interpreter::future::{StatementFuture, in_callback, resolve};
 use crate::interpreter::wait::duration;
 use crate::session::connection::{PendingReply, PyConnection, SocketState, Step, note_status};

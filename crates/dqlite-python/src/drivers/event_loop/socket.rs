@@ -2,10 +2,10 @@
 
 use dqlite_client::internal::platform::AsRawFd as _;
 use dqlite_proto::Progress;
-use pyo3::intern;
 use pyo3::prelude::*;
 
 use crate::errors::Loss;
+use crate::gil::once::intern;
 use crate::interpreter::future::resolve;
 use crate::session::connection::{PyConnection, fail_streams};
 

@@ -3,9 +3,9 @@
 use std::time::Instant;
 
 use dqlite_client::internal::fd::{MIN_SILENCE, SILENCE_TIMEOUT};
-use pyo3::intern;
 use pyo3::prelude::*;
 
+use crate::gil::once::intern;
 use crate::session::connection::{PyConnection, Timer};
 
 /// The time at which the timer must look at a call: its deadline, or earlier if the server may be

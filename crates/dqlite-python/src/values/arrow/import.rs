@@ -2,11 +2,11 @@
 //! pointer.
 
 use arrow_array::ffi_stream::{FFI_ArrowArrayStream, RecordBatchStreamReader};
-use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::{PyCapsule, PyCapsuleMethods};
 
 use crate::errors;
+use crate::gil::once::intern;
 
 /// Returns the stream of an object with `__arrow_c_stream__`; `None` if it has no such method.
 pub(super) fn reader(source: &Bound<'_, PyAny>) -> PyResult<Option<RecordBatchStreamReader>> {
