@@ -192,6 +192,7 @@ pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
         let callbacks = [("after_in_child", wrap_pyfunction!(reset, module)?)].into_py_dict(py)?;
         at_fork.call((), Some(&callbacks))?;
     }
+    once::prepare(py)?;
     main_thread::prepare(py)
 }
 

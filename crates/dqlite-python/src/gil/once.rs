@@ -7,6 +7,16 @@ use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::PyString;
 
+/// Makes PyO3's own values for the names of types. It needs them whenever a conversion fails.
+pub(super) fn prepare(py: Python<'_>) -> PyResult<()> {
+    let class = py.get_type::<PyString>();
+    class.name()?;
+    class.qualname()?;
+    class.module()?;
+    class.fully_qualified_name()?;
+    Ok(())
+}
+
 /// Returns the value of `cell`. Several threads may call `make`, and the first result is kept.
 pub(crate) fn get_or_make<'a, T, E>(
     py: Python<'_>,
