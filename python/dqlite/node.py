@@ -22,7 +22,7 @@ from dqlite._core import platform
 from dqlite._core.finalizer import skipped_at_exit
 from dqlite._core.transaction import Mode, begin
 from dqlite._node import uvicorn_exit
-from dqlite._node.event_thread import EventThread, LogThread, end_all_threads
+from dqlite._node.event_thread import EventThread, LogThread, end_all_threads, end_threads
 from dqlite._node.options import NodeOptions, options_json, own_tls, present
 from dqlite._node.properties import NodeProperties
 from dqlite._node_types import Engine, Stopped
@@ -127,8 +127,8 @@ class Node(NodeProperties):
         )
         self._tls = own_tls(given)
         self._on_event = on_event
-        self._event_thread: EventThread | None = None
-        self._log_thread: LogThread | None = None
+        self._threads: list[LogThread | EventThread] = []
+        self._start_lock = threading.RLock()
         self._lock = threading.RLock()
         self._databases: dict[str, Connection] = {}
         self._current: Connection | None = None
@@ -148,26 +148,24 @@ class Node(NodeProperties):
         left.
         """
         self._check_owner()
-        if self._closed:
-            text = f"node {self._address} is closed"
-            raise exceptions.NodeNotRunningError(text, node_address=self._address)
+        self._check_not_closed()
         if self._entered and self.is_running:
             self._entered = False
             return
-        self._stopping = False
-        self._end_unused_threads()
 
-        self._is_in_start = True
+        # The lock is held during a whole start, so a second call is refused before it waits.
+        self._check_stopped()
         try:
-            if not self.is_running:
-                self._log_thread = LogThread(self.native, self._address)
-                if self._on_event is not None:
-                    self._event_thread = EventThread(self.native, self._on_event)
-            self.native.start(self._start_timeout if timeout is None else timeout)
+            with self._start_lock:
+                self._check_stopped()
+                self._start_run(self._start_timeout if timeout is None else timeout)
         finally:
-            self._is_in_start = False
             self._end_unused_threads()
 
+        # Another thread's `close` may have found nothing to stop yet.
+        if self._closed:
+            self.stop()
+            self._check_not_closed()
         _running.add(self)
         uvicorn_exit.call_before(_stop_all)
 
@@ -197,7 +195,12 @@ class Node(NodeProperties):
         self._close_databases()
         _running.discard(self)
         bound = self._stop_timeout if timeout is None else timeout
+
+        # The threads are read first. Once this run has ended, another one may replace them.
+        threads, was_running = self._threads, self.is_running
         stopped = Stopped(*self.native.stop(bound))
+        if was_running:
+            end_threads(threads, EVENTS_TIMEOUT_S)
         self._end_unused_threads()
         return stopped
 
@@ -416,6 +419,18 @@ class Node(NodeProperties):
             text = f"node {self._address} is not running"
             raise exceptions.NodeNotRunningError(text, node_address=self._address)
 
+    def _check_not_closed(self) -> None:
+        if self._closed:
+            text = f"node {self._address} is closed"
+            raise exceptions.NodeNotRunningError(text, node_address=self._address)
+
+    def _check_stopped(self) -> None:
+        if self.is_running:
+            text = f"node {self._address} is running already"
+            raise exceptions.NodeAlreadyRunningError(
+                text, node_address=self._address, node_id=self.id or None
+            )
+
     def _database(self) -> Connection:
         self._check_running()
         if self._current is None:
@@ -436,16 +451,25 @@ class Node(NodeProperties):
                 text, node_address=self._address, outcome=error.outcome
             ) from error
 
+    def _start_run(self, timeout: float) -> None:
+        """Start the threads of the log and the events, and then the node."""
+        self._end_unused_threads()
+        self._stopping = False
+        self._is_in_start = True
+        try:
+            self._threads = [LogThread(self.native, self._address)]
+            if self._on_event is not None:
+                self._threads.append(EventThread(self.native, self._on_event))
+            self.native.start(timeout)
+        finally:
+            self._is_in_start = False
+
     def _end_unused_threads(self) -> None:
         """End the threads of the log and the events, unless the node runs or is being started."""
         # They are read before the check. After it, another thread's `start` may replace them.
-        threads = [self._log_thread, self._event_thread]
-        if self._is_in_start or self.is_running:
-            return
-
-        for thread in threads:
-            if thread is not None and not thread.is_over.is_set():
-                thread.end(EVENTS_TIMEOUT_S)
+        threads = self._threads
+        if not (self._is_in_start or self.is_running):
+            end_threads(threads, EVENTS_TIMEOUT_S)
 
     def _close_databases(self) -> None:
         """Close all databases, which ends running statements.

@@ -38,6 +38,13 @@ class _Delivery(threading.Thread):
             self.join(timeout)
 
 
+def end_threads(threads: Sequence[_Delivery], timeout: float) -> None:
+    """End the threads of one run. Each gets `timeout` seconds, unless it was ended before."""
+    for thread in threads:
+        if not thread.is_over.is_set():
+            thread.end(timeout)
+
+
 def end_all_threads(timeout: float) -> None:
     """End the threads of all nodes. Together they get `timeout` seconds.
 

@@ -15,6 +15,7 @@ from types import SimpleNamespace
 import pytest
 
 import dqlite
+from dqlite._node.event_thread import LogThread
 from dqlite.node import Stopped
 
 CYCLES = int(os.environ.get("DQLITE_CYCLES", "100"))
@@ -161,12 +162,50 @@ def test_stop_leaves_the_events_of_a_later_start(address, tmp_path, monkeypatch)
         return stopped
 
     with node:
-        monkeypatch.setattr(node, "_handle", SimpleNamespace(stop=stop_and_start_again))
+        monkeypatch.setattr(
+            node, "_handle", SimpleNamespace(stop=stop_and_start_again, is_running=True)
+        )
         node.stop()
         assert node.is_running
 
     states = [event["to"] for event in events if event["type"] == "state"]
     assert states.count("stopped") == 2
+
+
+def test_close_just_before_the_process_starts(address, tmp_path, monkeypatch):
+    node = dqlite.Node(address, tmp_path)
+
+    def close_and_start_thread(*arguments):
+        node.close()
+        return LogThread(*arguments)
+
+    monkeypatch.setattr(dqlite.node, "LogThread", close_and_start_thread)
+    with pytest.raises(dqlite.NodeNotRunningError, match="is closed"):
+        node.start()
+    assert not node.is_running
+
+
+def test_concurrent_starts_deliver_each_event_once(address, tmp_path):
+    events, refusals = [], []
+    node = dqlite.Node(address, tmp_path, on_event=events.append)
+    together = threading.Barrier(8)
+
+    def start():
+        together.wait(10)
+        try:
+            node.start()
+        except dqlite.NodeAlreadyRunningError as error:
+            refusals.append(error)
+
+    starting = [threading.Thread(target=start) for _ in range(8)]
+    for thread in starting:
+        thread.start()
+    for thread in starting:
+        thread.join(40)
+    node.stop()
+
+    assert len(refusals) == 7
+    assert [event["to"] for event in events if event["type"] == "state"].count("starting") == 1
 
 
 FORKED_IN_FIRST_CALL = """
