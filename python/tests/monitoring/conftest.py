@@ -67,7 +67,12 @@ class Page:
         self.browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", size)
 
     def choose(self, database):
-        Select(self.find("#database")).select_by_visible_text(database)
+        # The page renews the list unless it has the focus, as it does when a user opens it.
+        # A tab without a window has no focus to give.
+        self.browser.execute_cdp_cmd("Emulation.setFocusEmulationEnabled", {"enabled": True})
+        databases = self.find("#database")
+        self.browser.execute_script("arguments[0].focus()", databases)
+        Select(databases).select_by_visible_text(database)
 
     def choose_another(self, answer):
         self.browser.execute_script("window.prompt = () => arguments[0]", answer)
