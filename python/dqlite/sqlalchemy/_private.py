@@ -155,7 +155,7 @@ def call_at_checkin(pooled: Any, reset: Callable[[Any], None]) -> None:
 def listen(target: Any, name: str, handler: Callable[..., None]) -> Callable[[], None]:
     """Register an event handler, and return the function that removes it.
 
-    This is what ``event.listen`` does. But in SQLAlchemy 2.0.23, that function does not recognize
+    This is what ``event.listen`` does. But in SQLAlchemy 2.0.32, that function does not recognize
     a connection of ``engine.execution_options()`` as a target.
     """
     _require(registry, "_EventKey")
