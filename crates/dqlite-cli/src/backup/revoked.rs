@@ -41,7 +41,7 @@ fn ask(config: &Config, node: Option<&Address>, patience: Duration) -> Result<st
         return Ok(status::Revoked::default());
     };
 
-    let status: Status = serde_json::from_str(&document)?;
+    let status = Status::from_json(&document)?;
     Ok(status.revoked.unwrap_or_default())
 }
 

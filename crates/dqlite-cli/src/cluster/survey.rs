@@ -71,7 +71,7 @@ pub(crate) fn ask(
     let mut node = NodeConnection::open(config, address, deadline())?;
     let took = begun.elapsed();
     let status = node.status(commit_timeout, deadline() + commit_timeout)?;
-    let report: Option<Status> = status.and_then(|json| serde_json::from_str(&json).ok());
+    let report = status.and_then(|json| Status::from_json(&json).ok());
     let view = node.view(deadline())?;
     let own_address = match &report {
         Some(report) => report.node.address.as_str(),

@@ -145,6 +145,12 @@ pub struct Status {
 }
 
 impl Status {
+    /// Reads a document. A crate that calls `serde_json` itself adds its own parser of over 100 KB
+    /// to the executable.
+    pub fn from_json(document: &str) -> serde_json::Result<Self> {
+        serde_json::from_str(document)
+    }
+
     /// The whole document.
     pub fn to_json(&self) -> Value {
         serde_json::to_value(self).expect("all keys are texts or numbers")
@@ -181,7 +187,7 @@ mod tests {
             "disk": { "state": "later", "free_bytes": 5, "later": null },
             "directories": { "2": "/data" },
         });
-        let status: Status = serde_json::from_str(&text.to_string()).unwrap();
+        let status = Status::from_json(&text.to_string()).unwrap();
 
         assert_eq!((status.node.id, &*status.node.state), (u64::MAX, "later"));
         assert!(!status.node.is(State::Ready));

@@ -237,7 +237,7 @@ impl PeerClient {
             return Ok(None);
         };
         let json = status_reply::decode(&reply).unwrap_or_default();
-        Ok(Some(serde_json::from_str(json).map_err(io::Error::from)?))
+        Ok(Some(Status::from_json(json).map_err(io::Error::from)?))
     }
 
     /// The metadata of the node.

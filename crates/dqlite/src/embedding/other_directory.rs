@@ -60,5 +60,5 @@ fn ask_status(config: &Config, address: &str) -> Option<Status> {
         Instant::now() + ANSWER_TIMEOUT,
     );
     let mut node = NodeConnection::open(config, &address, deadline).ok()?;
-    serde_json::from_str(&node.status(Duration::ZERO, deadline).ok()??).ok()
+    Status::from_json(&node.status(Duration::ZERO, deadline).ok()??).ok()
 }

@@ -165,7 +165,7 @@ fn ask_status(node: &mut NodeConnection) -> Result<Option<Status>, String> {
     let document = node
         .status(Duration::ZERO, deadline())
         .map_err(|error| error.to_string())?;
-    let status = document.as_deref().map(serde_json::from_str).transpose();
+    let status = document.as_deref().map(Status::from_json).transpose();
     status.map_err(|error| format!("the node's status cannot be read: {error}"))
 }
 

@@ -259,7 +259,7 @@ fn status_of(config: &Config, address: &str) -> Result<Status> {
         return Ok(Status::default());
     };
 
-    let status: Status = serde_json::from_str(&document)?;
+    let status = Status::from_json(&document)?;
     if status.is_public_part() {
         return Err(Failure::failed(
             "only an administrator sees the revoked names",
