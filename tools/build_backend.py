@@ -102,6 +102,8 @@ def build_sdist(directory: str, config_settings: Settings = None) -> str:
 def _build_portable(directory: str, settings: Mapping[str, Any], metadata: str | None) -> str:
     """Build a wheel that zig links, for this machine or for the setting `target`."""
     host, profile = _host(), settings.get("profile", "release")
+    if profile == "release":
+        profile = "portable"
     target = settings.get("target") or host
     if target not in TARGETS:
         sys.exit(f"dqlite: there is no portable wheel for {target}; choose {', '.join(TARGETS)}")
@@ -112,10 +114,7 @@ def _build_portable(directory: str, settings: Mapping[str, Any], metadata: str |
     if target != host or target.endswith("musl"):
         os.environ.update(_cross_compiler(target))
         cargo += ["--target", target]
-    # Optimizing the whole program takes minutes and makes the wheel smaller. These arguments apply
-    # to the last crate only.
-    link = ["-C", "lto=fat", "-C", "codegen-units=1"] if profile == "release" else []
-    link += ["-C", f"linker={LINKER}"]
+    link = ["-C", f"linker={LINKER}"]
     arguments = ["--compatibility", tag, "--compression-level", "9", *cargo, "--", *link]
     _add_executable(["rustc", *cargo, "--", "-C", "strip=symbols", *link])
     return maturin.build_wheel(directory, {"build-args": shlex.join(arguments)}, metadata)

@@ -34,6 +34,9 @@ tempfile = "3"
 
 [profile.release]
 opt-level = 0
+
+[profile.portable]
+inherits = "release"
 """
 CRATE = """
 [package]
