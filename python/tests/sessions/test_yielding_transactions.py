@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack
 
 import pytest
@@ -144,6 +144,29 @@ def test_late_waiter_passes_a_queue_of_reports(holder, connect, sessions, until)
         for each in begun:
             each.result()
     assert (holder.fetchval(FIRST_ROW), connect().fetchval(FIRST_ROW)) == (10, 11)
+
+
+def test_wait_behind_writers_takes_no_lock_from_a_payment(holder, connect, sessions, until):
+    payment, late = connect(HOUR), connect(busy_timeout=2)
+    holder.execute(SAME_PAGE)
+    with ThreadPoolExecutor() as threads:
+        begun = threads.submit(payment.execute, BEGIN_YIELDING)
+        until(lambda: any(it.waits_for for it in sessions()))
+
+        # The late writer spends half of its timeout behind a transaction that writes.
+        write = threads.submit(late.execute, SAME_ROW)
+        until(lambda: write.done() or sum(bool(it.waits_for) for it in sessions()) == 2)
+        wait([write], timeout=1)
+        holder.execute("COMMIT")
+
+        begun.result()
+        assert payment.fetchval(FIRST_ROW) == 10
+        with pytest.raises(dqlite.BusyError):
+            write.result()
+
+    payment.execute(SAME_ROW)
+    payment.execute("COMMIT")
+    assert payment.fetchval(FIRST_ROW) == 11
 
 
 def test_waiter_without_time_takes_no_lock_away_for_another(holder, connect, sessions, until):

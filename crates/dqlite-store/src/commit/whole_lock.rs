@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use super::row_locks::{Goal, LockOwner, LockTable, Obstacle, Wait};
 use super::write_lock::{Drain, Kind, WriteGuard, WriteLock, YieldingGuard};
-use super::yielding::{Holder, yield_time};
+use super::yielding::{Holder, WaitForReaders, yield_time};
 use crate::host::{Interrupt, TimedWait};
 use crate::sync::lock;
 
@@ -51,12 +51,13 @@ impl Waiter<'_> {
         self.wait.timeout.saturating_sub(self.wait.start.elapsed())
     }
 
-    /// The wait, which `statement_timeout` may end earlier.
-    fn limited_wait(&self) -> TimedWait {
+    /// The wait behind a yielding transaction. `statement_timeout` may end it earlier.
+    fn wait_for_reader(&self, since: Instant) -> WaitForReaders {
         let limit = self.interrupt.time_limit().unwrap_or(Duration::MAX);
-        TimedWait {
+        WaitForReaders {
+            since,
+            earlier: Duration::ZERO,
             timeout: self.wait.timeout.min(limit),
-            ..self.wait
         }
     }
 }
@@ -178,7 +179,7 @@ impl WriteLock {
 
             // The host is asked without a lock.
             let until_yield = yields_after.map_or(Duration::MAX, |holder| {
-                let time = yield_time(holder, waiter.limited_wait(), (waiter.drain)());
+                let time = yield_time(holder, waiter.wait_for_reader(start), (waiter.drain)());
                 time.saturating_duration_since(Instant::now())
             });
             if until_yield.is_zero() {

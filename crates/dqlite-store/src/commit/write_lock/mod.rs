@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 
 pub use self::probe::LockProbe;
 use super::row_locks::LockTable;
-use super::yielding::{Holder, yield_time};
+use super::yielding::{Holder, WaitForReaders, yield_time};
 use crate::concurrent::rowids::Rowids;
 use crate::host::{Interrupt, TimedWait};
 use crate::invariant::invariant;
@@ -70,6 +70,9 @@ struct Writer {
     thread: Thread,
     kind: Kind,
     is_renewal: bool,
+    queued_at: Instant,
+    /// How long it has waited for earlier holders that have left the lock without a write.
+    behind_readers: Duration,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -152,10 +155,7 @@ impl WriteLock {
         interrupt: &dyn Interrupt,
         drain: Drain<'_>,
     ) -> Option<WriteGuard> {
-        let waiter = TimedWait {
-            start,
-            timeout: timeout.min(interrupt.time_limit().unwrap_or(Duration::MAX)),
-        };
+        let time_limit = timeout.min(interrupt.time_limit().unwrap_or(Duration::MAX));
 
         while !self.is_closed() {
             // A yielding guard can be preempted before its thread has woken.
@@ -168,7 +168,7 @@ impl WriteLock {
             let can_gain = !left.is_zero() || lock(&self.queue).position(guard.number) == Some(1);
             let mut until_yield = Duration::MAX;
             if can_gain {
-                until_yield = self.take_yielding_lock(guard.number, waiter, drain());
+                until_yield = self.take_yielding_lock(guard.number, time_limit, drain());
                 if until_yield.is_zero() {
                     continue;
                 }
@@ -188,17 +188,28 @@ impl WriteLock {
         None
     }
 
-    /// Takes the lock from a yielding holder whose time is over, and returns zero then. Otherwise
-    /// returns how long the holder may still keep the lock from the waiter with this number.
+    /// Takes the lock from a yielding holder whose time is over. Returns how long the holder may
+    /// still keep the lock from the waiter with this number, or zero if the waiter must look again.
     fn take_yielding_lock(
         &self,
         number: u64,
-        waiter: TimedWait,
+        timeout: Duration,
         drain: Option<TimedWait>,
     ) -> Duration {
         let queue = lock(&self.queue);
-        let Some(holder) = queue.yielding_holder_before(number) else {
+        let Some(holder) = queue.yielding_holder() else {
             return Duration::MAX;
+        };
+
+        // Since the caller has looked, its guard may have become the holder, and even have yielded.
+        let Some(position @ 1..) = queue.position(number) else {
+            return Duration::ZERO;
+        };
+        let writer = &queue.writers[position];
+        let waiter = WaitForReaders {
+            since: writer.queued_at.max(holder.held_since),
+            earlier: writer.behind_readers,
+            timeout,
         };
 
         let left = yield_time(holder, waiter, drain).saturating_duration_since(Instant::now());
@@ -221,6 +232,10 @@ impl WriteLock {
         // This is done under the lock of the queue. Otherwise the next writer could begin at once,
         // and its first inserts would be forgotten, too.
         lock(&self.rowids).end_write();
+
+        if removed.is_some_and(|it| it.kind == Kind::Yielding) {
+            queue.count_wait_for_reader();
+        }
 
         // The remaining waiters wait for a new holder from now on.
         queue.held_since = queue.writers.front().map(|_| Instant::now());
@@ -274,18 +289,20 @@ impl WriteLock {
         let mut queue = lock(&self.queue);
         queue.last_number += 1;
         let number = queue.last_number;
-        let thread = thread::current();
+        let (thread, now) = (thread::current(), Instant::now());
         queue.writers.push_back(Writer {
             number,
             thread,
             kind,
             is_renewal,
+            queued_at: now,
+            behind_readers: Duration::ZERO,
         });
 
         if queue.writers.len() > 1 {
             queue.note_wait(is_renewal);
         } else {
-            queue.held_since = Some(Instant::now());
+            queue.held_since = Some(now);
         }
 
         WriteGuard {
@@ -301,16 +318,26 @@ impl Queue {
         self.writers.iter().position(|it| it.number == number)
     }
 
-    /// The holder, if its lock yields and the guard with this number waits for it.
-    fn yielding_holder_before(&self, number: u64) -> Option<Holder> {
-        let first = self.writers.front()?;
-        if first.kind != Kind::Yielding || first.number == number {
+    /// The holder, if its lock yields and a writer has waited for it.
+    fn yielding_holder(&self) -> Option<Holder> {
+        if self.writers.front()?.kind != Kind::Yielding {
             return None;
         }
         Some(Holder {
             held_since: self.held_since?,
             first_wait: self.waits.as_ref()?.start,
         })
+    }
+
+    /// Adds the time of a holder that has just left without a write to each waiter.
+    fn count_wait_for_reader(&mut self) {
+        let Some(held_since) = self.held_since else {
+            return;
+        };
+        let now = Instant::now();
+        for writer in &mut self.writers {
+            writer.behind_readers += now - writer.queued_at.max(held_since);
+        }
     }
 
     /// Also true if nobody waits.
