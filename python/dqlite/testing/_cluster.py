@@ -110,7 +110,13 @@ class Cluster:
         The process has ended when this returns. The node may lead again later, as its supervisor
         restarts it within half a second.
         """
-        return self._signal(node, signal.SIGKILL, _ENDED)
+        chosen = self.wait_for_leader() if node is None else node
+        pid = self._signal(chosen, signal.SIGKILL, _ENDED)
+
+        # Until the supervisor has noticed the end, `start` would be refused.
+        otherwise = f"the supervisor of node {chosen.address} has not noticed its end"
+        self._until(lambda: chosen.pid != pid or None, PATIENCE_S, otherwise)
+        return chosen
 
     def kill_leader(self) -> Node:
         """Kill the process of the leader."""
@@ -136,7 +142,9 @@ class Cluster:
 
         All its threads have stopped when this returns.
         """
-        return self._signal(node, signal.SIGSTOP, _STOPPED)
+        chosen = self.wait_for_leader() if node is None else node
+        self._signal(chosen, signal.SIGSTOP, _STOPPED)
+        return chosen
 
     def resume(self, node: Node) -> None:
         """Continue a paused node; nothing happens if it is not paused."""
@@ -194,20 +202,19 @@ class Cluster:
         """Return whether a thread of a node runs or waits for a CPU."""
         return any("R" in _thread_states(node.pid) for node in self.nodes)
 
-    def _signal(self, node: Node | None, number: signal.Signals, states: frozenset[str]) -> Node:
-        """Send a signal, and wait until each thread is in one of the `states`."""
-        chosen = self.wait_for_leader() if node is None else node
-        if (pid := chosen.pid) is None:
-            text = f"node {chosen.address} has no process at the moment"
-            raise exceptions.NodeNotRunningError(text, node_address=chosen.address)
+    def _signal(self, node: Node, number: signal.Signals, states: frozenset[str]) -> int:
+        """Send a signal, wait until each thread is in one of the `states`, and return the pid."""
+        if (pid := node.pid) is None:
+            text = f"node {node.address} has no process at the moment"
+            raise exceptions.NodeNotRunningError(text, node_address=node.address)
         os.kill(pid, number)
         # On a busy machine, threads still run and sockets stay open for a moment after the signal.
         self._until(
             lambda: _thread_states(pid) <= states or None,
             PATIENCE_S,
-            f"node {chosen.address} still runs",
+            f"node {node.address} still runs",
         )
-        return chosen
+        return pid
 
     @staticmethod
     def _until(ask: Callable[[], T | None], timeout: float, otherwise: str) -> T:

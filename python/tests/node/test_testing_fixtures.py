@@ -87,6 +87,16 @@ def test_killed_node_restarts(cluster: Cluster, until) -> None:
     assert cluster.wait_for_leader() in cluster.nodes
 
 
+def test_killed_node_can_be_started_at_once(tmp_path: Path, monkeypatch) -> None:
+    # Without a pause between its looks, `kill` sees the end before the supervisor does.
+    monkeypatch.setattr("dqlite.testing._cluster._PAUSE_S", 0)
+    with Cluster(tmp_path, size=1, restart="never") as cluster:
+        for _ in range(10):
+            dead = cluster.kill()
+            assert not dead.is_running
+            dead.start()
+
+
 def test_wait_for_leader_timeout(tmp_path: Path) -> None:
     idle = Cluster(tmp_path, size=1)
     with pytest.raises(TimeoutError, match="no leader, after") as caught:

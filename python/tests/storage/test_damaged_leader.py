@@ -60,7 +60,6 @@ def test_member_with_data_in_memory_completes_the_majority_of_a_damaged_leader(t
 
         cluster.kill(damaged)
         cluster.kill(lost)
-        until(lambda: not damaged.is_running)
         damage(damaged)
         damaged.start()
         away.start()

@@ -270,7 +270,6 @@ def test_clean_stop_keeps_a_difference_whose_old_page_is_damaged_for_a_while(tmp
             rule_out_checkpoints(node, until)
             update(conn, 2)
         cluster.kill(node)
-        until(lambda: not node.is_running)
         replace_in_page_file(node, b"the balance", b"THE BALANCE")
 
         node.start()
@@ -292,7 +291,6 @@ def test_refused_conversion_keeps_a_page_whose_damage_passes(tmp_path, until):
             rule_out_checkpoints(node, until)
             update(conn, 3)
         cluster.kill(node)
-        until(lambda: not node.is_running)
 
         replace_in_page_file(node, b"the balance", b"THE BALANCE")
         assert 'the database "app"' in run_tool("convert", node, status=1)
