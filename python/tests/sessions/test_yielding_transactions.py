@@ -139,8 +139,10 @@ def test_late_waiter_passes_a_queue_of_reports(holder, connect, sessions, until)
         begun = [threads.submit(it.execute, BEGIN_YIELDING) for it in reports]
         until(lambda: sum(bool(it.waits_for) for it in sessions()) == len(reports))
 
-        # With 5 s for each report, this writer would wait for 20 s.
-        connect(busy_timeout=12).execute(SAME_ROW)
+        # With 5 s for each report, this sale would wait for 20 s.
+        sale = connect(busy_timeout=12)
+        for sql in BEGIN_YIELDING, SAME_ROW, "COMMIT":
+            sale.execute(sql)
         for each in begun:
             each.result()
     assert (holder.fetchval(FIRST_ROW), connect().fetchval(FIRST_ROW)) == (10, 11)
@@ -167,6 +169,23 @@ def test_wait_behind_writers_takes_no_lock_from_a_payment(holder, connect, sessi
     payment.execute(SAME_ROW)
     payment.execute("COMMIT")
     assert payment.fetchval(FIRST_ROW) == 11
+
+
+def test_writer_goes_before_a_payment_when_a_report_yields(holder, connect, sessions, until):
+    def pay(conn):
+        conn.execute(BEGIN_YIELDING)
+        return conn.fetchval(FIRST_ROW)
+
+    payment, writer = connect(HOUR), connect(busy_timeout=2)
+    with ThreadPoolExecutor() as threads:
+        read = threads.submit(pay, payment)
+        until(lambda: any(it.waits_for for it in sessions()))
+        writer.execute(SAME_ROW)
+        assert read.result() == 11
+
+    payment.execute(SAME_ROW)
+    payment.execute("COMMIT")
+    assert payment.fetchval(FIRST_ROW) == 12
 
 
 def test_waiter_without_time_takes_no_lock_away_for_another(holder, connect, sessions, until):

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! A holder that yields can fail at its first write, perhaps after it has charged a customer. So it
-//! yields late: only when readers would make a waiter with SQLite's usual timeout fail.
+//! yields late: only when readers alone have used up most of a waiter's time.
 
 use std::time::{Duration, Instant};
 

@@ -6,7 +6,8 @@
 //!
 //! A [`YieldingGuard`] is a place in the same queue that only keeps others from committing. Its
 //! owner has changed nothing in the tip. So a waiting writer can *preempt* it: take the place away,
-//! also while the owner's client is silent. [`yielding`](super::yielding) says when.
+//! also while the owner's client is silent. [`yielding`](super::yielding) says when. Only then does
+//! the order change: firm waiters pass the yielding ones.
 //!
 //! The end of a leadership closes the lock, and takes it from nobody. A session that is stuck in a
 //! statement thus keeps a lock that means nothing, and the next leadership begins with a new one.
@@ -163,7 +164,7 @@ impl WriteLock {
                 return Some(guard);
             }
 
-            // A waiter without time would only give the lock to the one ahead of it.
+            // A waiter without time might only give the lock to the one ahead of it.
             let left = timeout.saturating_sub(start.elapsed());
             let can_gain = !left.is_zero() || lock(&self.queue).position(guard.number) == Some(1);
             let mut until_yield = Duration::MAX;
@@ -196,7 +197,7 @@ impl WriteLock {
         timeout: Duration,
         drain: Option<TimedWait>,
     ) -> Duration {
-        let queue = lock(&self.queue);
+        let mut queue = lock(&self.queue);
         let Some(holder) = queue.yielding_holder() else {
             return Duration::MAX;
         };
@@ -214,6 +215,10 @@ impl WriteLock {
 
         let left = yield_time(holder, waiter, drain).saturating_duration_since(Instant::now());
         if left.is_zero() {
+            // The waiters that are known to write go first. Otherwise one whose time a report has
+            // used up would next take the lock from each payment ahead of it.
+            let waiters = &mut queue.writers.make_contiguous()[1..];
+            waiters.sort_by_key(|it| it.kind == Kind::Yielding);
             self.remove(queue, 0);
         }
         left
