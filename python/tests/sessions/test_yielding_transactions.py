@@ -171,21 +171,24 @@ def test_wait_behind_writers_takes_no_lock_from_a_payment(holder, connect, sessi
     assert payment.fetchval(FIRST_ROW) == 11
 
 
-def test_writer_goes_before_a_payment_when_a_report_yields(holder, connect, sessions, until):
+def test_only_an_urgent_writer_passes_a_payment_at_a_yield(holder, connect, sessions, until):
     def pay(conn):
         conn.execute(BEGIN_YIELDING)
         return conn.fetchval(FIRST_ROW)
 
-    payment, writer = connect(HOUR), connect(busy_timeout=2)
+    payment, patient, urgent = connect(HOUR), connect(HOUR), connect(busy_timeout=2)
     with ThreadPoolExecutor() as threads:
         read = threads.submit(pay, payment)
         until(lambda: any(it.waits_for for it in sessions()))
-        writer.execute(SAME_ROW)
-        assert read.result() == 11
+        reset = threads.submit(patient.execute, "UPDATE t SET v = 0")
+        until(lambda: sum(bool(it.waits_for) for it in sessions()) == 2)
 
-    payment.execute(SAME_ROW)
-    payment.execute("COMMIT")
-    assert payment.fetchval(FIRST_ROW) == 12
+        urgent.execute(SAME_ROW)
+        assert read.result() == 11
+        payment.execute(SAME_ROW)
+        payment.execute("COMMIT")
+        reset.result()
+    assert payment.fetchval(FIRST_ROW) == 0
 
 
 def test_waiter_without_time_takes_no_lock_away_for_another(holder, connect, sessions, until):

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! A holder that yields can fail at its first write, perhaps after it has charged a customer. So it
-//! yields late: only when readers alone have used up most of a waiter's time.
+//! yields late: after 5 s, or when readers have used up most of a waiter's time.
 
 use std::time::{Duration, Instant};
 
@@ -40,6 +40,19 @@ pub(super) struct WaitForReaders {
     pub(super) timeout: Duration,
 }
 
+impl WaitForReaders {
+    /// Returns true if the waiter would not leave its full time to a holder that begins `now`.
+    pub(super) fn is_urgent(self, now: Instant) -> bool {
+        self.last_fifth().is_some_and(|it| it < now + YIELD_TIMEOUT)
+    }
+
+    /// When readers will have used four fifths of the timeout, if ever.
+    fn last_fifth(self) -> Option<Instant> {
+        let left = four_fifths(self.timeout).saturating_sub(self.earlier);
+        self.since.checked_add(left)
+    }
+}
+
 /// When `waiter` takes the lock away from `holder`.
 pub(super) fn yield_time(
     holder: Holder,
@@ -49,8 +62,7 @@ pub(super) fn yield_time(
     let mut time = holder.first_wait + YIELD_TIMEOUT;
 
     // Without the waiter's own timeout, six reports in a row would fail a writer that waits 25 s.
-    let left = four_fifths(waiter.timeout).saturating_sub(waiter.earlier);
-    if let Some(last_fifth) = waiter.since.checked_add(left) {
+    if let Some(last_fifth) = waiter.last_fifth() {
         time = time.min(last_fifth);
     }
 
