@@ -148,17 +148,26 @@ def test_late_waiter_passes_a_queue_of_reports(holder, connect, sessions, until)
     assert (holder.fetchval(FIRST_ROW), connect().fetchval(FIRST_ROW)) == (10, 11)
 
 
-def test_wait_behind_writers_takes_no_lock_from_a_payment(holder, connect, sessions, until):
-    payment, late = connect(HOUR), connect(busy_timeout=2)
-    holder.execute(SAME_PAGE)
+@pytest.mark.parametrize(
+    ("first", "timeout"),
+    [
+        pytest.param(SAME_PAGE, 7, id="writer", marks=pytest.mark.long),
+        pytest.param(FIRST_ROW, 3, id="reader before a short timeout"),
+    ],
+)
+def test_wait_for_an_earlier_holder_takes_no_lock_from_a_payment(
+    holder, connect, sessions, until, *, first, timeout
+):
+    payment, late = connect(HOUR), connect(busy_timeout=timeout)
+    holder.execute(first)
     with ThreadPoolExecutor() as threads:
         begun = threads.submit(payment.execute, BEGIN_YIELDING)
         until(lambda: any(it.waits_for for it in sessions()))
 
-        # The late writer spends half of its timeout behind a transaction that writes.
+        # The late writer spends two thirds of its timeout behind the first holder.
         write = threads.submit(late.execute, SAME_ROW)
         until(lambda: write.done() or sum(bool(it.waits_for) for it in sessions()) == 2)
-        wait([write], timeout=1)
+        wait([write], timeout=timeout * 2 / 3)
         holder.execute("COMMIT")
 
         begun.result()
@@ -169,26 +178,6 @@ def test_wait_behind_writers_takes_no_lock_from_a_payment(holder, connect, sessi
     payment.execute(SAME_ROW)
     payment.execute("COMMIT")
     assert payment.fetchval(FIRST_ROW) == 11
-
-
-def test_only_an_urgent_writer_passes_a_payment_at_a_yield(holder, connect, sessions, until):
-    def pay(conn):
-        conn.execute(BEGIN_YIELDING)
-        return conn.fetchval(FIRST_ROW)
-
-    payment, patient, urgent = connect(HOUR), connect(HOUR), connect(busy_timeout=2)
-    with ThreadPoolExecutor() as threads:
-        read = threads.submit(pay, payment)
-        until(lambda: any(it.waits_for for it in sessions()))
-        reset = threads.submit(patient.execute, "UPDATE t SET v = 0")
-        until(lambda: sum(bool(it.waits_for) for it in sessions()) == 2)
-
-        urgent.execute(SAME_ROW)
-        assert read.result() == 11
-        payment.execute(SAME_ROW)
-        payment.execute("COMMIT")
-        reset.result()
-    assert payment.fetchval(FIRST_ROW) == 0
 
 
 def test_waiter_without_time_takes_no_lock_away_for_another(holder, connect, sessions, until):

@@ -40,19 +40,6 @@ pub(super) struct WaitForReaders {
     pub(super) timeout: Duration,
 }
 
-impl WaitForReaders {
-    /// Returns true if the waiter would not leave its full time to a holder that begins `now`.
-    pub(super) fn is_urgent(self, now: Instant) -> bool {
-        self.last_fifth().is_some_and(|it| it < now + YIELD_TIMEOUT)
-    }
-
-    /// When readers will have used four fifths of the timeout, if ever.
-    fn last_fifth(self) -> Option<Instant> {
-        let left = four_fifths(self.timeout).saturating_sub(self.earlier);
-        self.since.checked_add(left)
-    }
-}
-
 /// When `waiter` takes the lock away from `holder`.
 pub(super) fn yield_time(
     holder: Holder,
@@ -61,8 +48,14 @@ pub(super) fn yield_time(
 ) -> Instant {
     let mut time = holder.first_wait + YIELD_TIMEOUT;
 
-    // Without the waiter's own timeout, six reports in a row would fail a writer that waits 25 s.
-    if let Some(last_fifth) = waiter.last_fifth() {
+    // One report must not fail a client that waits 5 s, nor six in a row one that waits 25 s. For
+    // the former, earlier holders do not count. Otherwise one report would be enough to make each
+    // payment between it and that client yield.
+    let mut left = four_fifths(waiter.timeout);
+    if waiter.timeout > YIELD_TIMEOUT {
+        left = left.saturating_sub(waiter.earlier);
+    }
+    if let Some(last_fifth) = waiter.since.checked_add(left) {
         time = time.min(last_fifth);
     }
 
@@ -103,15 +96,11 @@ mod tests {
             // Writers have used most of it.
             (21_000, 21_000, (21_000, 0, 25_000), None, 26_000),
             (21_000, 21_000, (21_000, 10_000, 25_000), None, 26_000),
+            // A short timeout counts only the present holder.
+            (4_000, 4_000, (4_000, 4_000, 5_000), None, 8_000),
             // A drain.
             (0, 6_000, (6_000, 0, 25_000), Some((9_500, 5_000)), 11_000),
-            (
-                9_000,
-                9_000,
-                (9_000, 0, 25_000),
-                Some((9_500, 5_000)),
-                13_500,
-            ),
+            (900, 900, (900, 0, 25_000), Some((1_000, 5_000)), 5_000),
             (9_000, 9_000, (9_000, 0, 25_000), Some((9_000, 50)), 9_250),
         ] {
             let holder = Holder {

@@ -6,8 +6,7 @@
 //!
 //! A [`YieldingGuard`] is a place in the same queue that only keeps others from committing. Its
 //! owner has changed nothing in the tip. So a waiting writer can *preempt* it: take the place away,
-//! also while the owner's client is silent. [`yielding`](super::yielding) says when. Only then does
-//! the order change: a firm waiter that is short of time goes first.
+//! also while the owner's client is silent. [`yielding`](super::yielding) says when.
 //!
 //! The end of a leadership closes the lock, and takes it from nobody. A session that is stuck in a
 //! statement thus keeps a lock that means nothing, and the next leadership begins with a new one.
@@ -72,7 +71,6 @@ struct Writer {
     kind: Kind,
     is_renewal: bool,
     queued_at: Instant,
-    timeout: Duration,
     /// How long it has waited for earlier holders that have left the lock without a write.
     behind_readers: Duration,
 }
@@ -136,10 +134,8 @@ impl WriteLock {
         interrupt: &dyn Interrupt,
         drain: Drain<'_>,
     ) -> Option<WriteGuard> {
-        let time_limit = timeout.min(interrupt.time_limit().unwrap_or(Duration::MAX));
-        let guard = self.enqueue(kind, time_limit, interrupt.is_renewal());
-
         // A writer that finds the lock free reports no wait.
+        let guard = self.enqueue(kind, interrupt.is_renewal());
         if !self.is_closed() && guard.is_first() {
             return Some(guard);
         }
@@ -159,18 +155,20 @@ impl WriteLock {
         interrupt: &dyn Interrupt,
         drain: Drain<'_>,
     ) -> Option<WriteGuard> {
+        let time_limit = timeout.min(interrupt.time_limit().unwrap_or(Duration::MAX));
+
         while !self.is_closed() {
             // A yielding guard can be preempted before its thread has woken.
             if guard.is_first() || guard.kind == Kind::Yielding && !self.has_place(&guard) {
                 return Some(guard);
             }
 
-            // A waiter without time might only give the lock to the one ahead of it.
+            // A waiter without time would only give the lock to the one ahead of it.
             let left = timeout.saturating_sub(start.elapsed());
             let can_gain = !left.is_zero() || lock(&self.queue).position(guard.number) == Some(1);
             let mut until_yield = Duration::MAX;
             if can_gain {
-                until_yield = self.take_yielding_lock(guard.number, drain());
+                until_yield = self.take_yielding_lock(guard.number, time_limit, drain());
                 if until_yield.is_zero() {
                     continue;
                 }
@@ -192,8 +190,13 @@ impl WriteLock {
 
     /// Takes the lock from a yielding holder whose time is over. Returns how long the holder may
     /// still keep the lock from the waiter with this number, or zero if the waiter must look again.
-    fn take_yielding_lock(&self, number: u64, drain: Option<TimedWait>) -> Duration {
-        let mut queue = lock(&self.queue);
+    fn take_yielding_lock(
+        &self,
+        number: u64,
+        timeout: Duration,
+        drain: Option<TimedWait>,
+    ) -> Duration {
+        let queue = lock(&self.queue);
         let Some(holder) = queue.yielding_holder() else {
             return Duration::MAX;
         };
@@ -202,16 +205,15 @@ impl WriteLock {
         let Some(position @ 1..) = queue.position(number) else {
             return Duration::ZERO;
         };
+        let writer = &queue.writers[position];
+        let waiter = WaitForReaders {
+            since: writer.queued_at.max(holder.held_since),
+            earlier: writer.behind_readers,
+            timeout,
+        };
 
-        let (waiter, now) = (queue.writers[position].wait_for(holder), Instant::now());
-        let left = yield_time(holder, waiter, drain).saturating_duration_since(now);
+        let left = yield_time(holder, waiter, drain).saturating_duration_since(Instant::now());
         if left.is_zero() {
-            // A script whose time a report has used up would next take the lock from each payment
-            // ahead of it. So it goes first. Other writers must not: a busy worker would pass a
-            // sale again at each report, until the sale fails.
-            let goes_first =
-                |it: &Writer| it.kind != Kind::Yielding && it.wait_for(holder).is_urgent(now);
-            queue.writers.make_contiguous()[1..].sort_by_key(|it| !goes_first(it));
             self.remove(queue, 0);
         }
         left
@@ -283,7 +285,7 @@ impl WriteLock {
         lock(&self.queue).position(guard.number).is_some()
     }
 
-    fn enqueue(self: &Arc<Self>, kind: Kind, timeout: Duration, is_renewal: bool) -> WriteGuard {
+    fn enqueue(self: &Arc<Self>, kind: Kind, is_renewal: bool) -> WriteGuard {
         let mut queue = lock(&self.queue);
         queue.last_number += 1;
         let number = queue.last_number;
@@ -294,7 +296,6 @@ impl WriteLock {
             kind,
             is_renewal,
             queued_at: now,
-            timeout,
             behind_readers: Duration::ZERO,
         });
 
@@ -349,16 +350,6 @@ impl Queue {
         self.waits.get_or_insert(now..now).end = now;
         if !is_renewal {
             self.reported_waits.get_or_insert(now..now).end = now;
-        }
-    }
-}
-
-impl Writer {
-    fn wait_for(&self, holder: Holder) -> WaitForReaders {
-        WaitForReaders {
-            since: self.queued_at.max(holder.held_since),
-            earlier: self.behind_readers,
-            timeout: self.timeout,
         }
     }
 }
