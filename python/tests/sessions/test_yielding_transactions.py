@@ -139,35 +139,24 @@ def test_late_waiter_passes_a_queue_of_reports(holder, connect, sessions, until)
         begun = [threads.submit(it.execute, BEGIN_YIELDING) for it in reports]
         until(lambda: sum(bool(it.waits_for) for it in sessions()) == len(reports))
 
-        # With 5 s for each report, this sale would wait for 20 s.
-        sale = connect(busy_timeout=12)
-        for sql in BEGIN_YIELDING, SAME_ROW, "COMMIT":
-            sale.execute(sql)
+        # With 5 s for each report, this writer would wait for 20 s.
+        connect(busy_timeout=12).execute(SAME_ROW)
         for each in begun:
             each.result()
     assert (holder.fetchval(FIRST_ROW), connect().fetchval(FIRST_ROW)) == (10, 11)
 
 
-@pytest.mark.parametrize(
-    ("first", "timeout"),
-    [
-        pytest.param(SAME_PAGE, 7, id="writer", marks=pytest.mark.long),
-        pytest.param(FIRST_ROW, 3, id="reader before a short timeout"),
-    ],
-)
-def test_wait_for_an_earlier_holder_takes_no_lock_from_a_payment(
-    holder, connect, sessions, until, *, first, timeout
-):
-    payment, late = connect(HOUR), connect(busy_timeout=timeout)
-    holder.execute(first)
+def test_wait_behind_writers_takes_no_lock_from_a_payment(holder, connect, sessions, until):
+    payment, late = connect(HOUR), connect(busy_timeout=3)
+    holder.execute(SAME_PAGE)
     with ThreadPoolExecutor() as threads:
         begun = threads.submit(payment.execute, BEGIN_YIELDING)
         until(lambda: any(it.waits_for for it in sessions()))
 
-        # The late writer spends two thirds of its timeout behind the first holder.
+        # The late writer spends two thirds of its timeout behind a transaction that writes.
         write = threads.submit(late.execute, SAME_ROW)
         until(lambda: write.done() or sum(bool(it.waits_for) for it in sessions()) == 2)
-        wait([write], timeout=timeout * 2 / 3)
+        wait([write], timeout=2)
         holder.execute("COMMIT")
 
         begun.result()

@@ -51,12 +51,12 @@ impl Waiter<'_> {
         self.wait.timeout.saturating_sub(self.wait.start.elapsed())
     }
 
-    /// The wait behind a yielding transaction that itself waits for holders of rows. Earlier waits
-    /// of the statement do not count, and `statement_timeout` may end this one.
-    fn wait_for_reader(&self, since: Instant) -> WaitForReaders {
+    /// The wait behind a yielding transaction that itself waits for holders of rows. All of the
+    /// statement's wait counts, and `statement_timeout` may end it earlier.
+    fn limited_wait(&self) -> WaitForReaders {
         let limit = self.interrupt.time_limit().unwrap_or(Duration::MAX);
         WaitForReaders {
-            since,
+            since: self.wait.start,
             earlier: Duration::ZERO,
             timeout: self.wait.timeout.min(limit),
         }
@@ -180,7 +180,7 @@ impl WriteLock {
 
             // The host is asked without a lock.
             let until_yield = yields_after.map_or(Duration::MAX, |holder| {
-                let time = yield_time(holder, waiter.wait_for_reader(start), (waiter.drain)());
+                let time = yield_time(holder, waiter.limited_wait(), (waiter.drain)());
                 time.saturating_duration_since(Instant::now())
             });
             if until_yield.is_zero() {

@@ -48,13 +48,9 @@ pub(super) fn yield_time(
 ) -> Instant {
     let mut time = holder.first_wait + YIELD_TIMEOUT;
 
-    // One report must not fail a client that waits 5 s, nor six in a row one that waits 25 s. For
-    // the former, earlier holders do not count. Otherwise one report would be enough to make each
-    // payment between it and that client yield.
-    let mut left = four_fifths(waiter.timeout);
-    if waiter.timeout > YIELD_TIMEOUT {
-        left = left.saturating_sub(waiter.earlier);
-    }
+    // Without the waiter's own timeout, six reports in a row would fail a writer that waits 25 s.
+    // And two would starve jobs and leases, which wait in attempts of 5 s.
+    let left = four_fifths(waiter.timeout).saturating_sub(waiter.earlier);
     if let Some(last_fifth) = waiter.since.checked_add(left) {
         time = time.min(last_fifth);
     }
@@ -92,12 +88,11 @@ mod tests {
             (0, 1_000, (1_000, 0, 5_000), None, 5_000),
             (18_000, 18_000, (18_000, 18_000, 25_000), None, 20_000),
             (21_000, 21_000, (21_000, 21_000, 25_000), None, 21_250),
+            (4_000, 4_000, (4_000, 4_000, 5_000), None, 4_250),
             (0, 100, (100, 0, 0), None, 250),
             // Writers have used most of it.
             (21_000, 21_000, (21_000, 0, 25_000), None, 26_000),
             (21_000, 21_000, (21_000, 10_000, 25_000), None, 26_000),
-            // A short timeout counts only the present holder.
-            (4_000, 4_000, (4_000, 4_000, 5_000), None, 8_000),
             // A drain.
             (0, 6_000, (6_000, 0, 25_000), Some((9_500, 5_000)), 11_000),
             (900, 900, (900, 0, 25_000), Some((1_000, 5_000)), 5_000),
